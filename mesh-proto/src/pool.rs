@@ -8,8 +8,12 @@
 //!
 //! | term | meaning |
 //! |---|---|
+//! | *dial* | an attempt to connect to a proxy. Outside the pool, the word means a request for a stream to a target |
 //! | *lease* | the [tracker](crate::tracker)'s permission for one dial. It then identifies the connection |
 //! | *desired* proxy | a live proxy with the highest generation (rollout number) of its group (deployment) |
+//! | *epoch* | the number of one start of a proxy. A later start has a higher one |
+//! | *draining* proxy | one that has announced that it will stop |
+//! | *retired* proxy | one that is known, but is not desired or dialled, because it is draining or reported as gone |
 //! | *claim* | the tracker's record that a proxy is connected. Only one connection can claim a proxy |
 //! | *configured* address | an address in the agent's config. It may be a load balancer, and lead to any proxy |
 //! | *directed* dial | a dial to one particular proxy, at the addresses that it advertises |
@@ -18,6 +22,8 @@
 //! | *spread* | a duration, announced by the proxies, over which the agents of a fleet distribute their dials |
 //! | *settled* connection | one that has been open for [`Limits::settle`] |
 //! | *released* connection | one that the pool has given up. It stays open until its streams have ended |
+//! | *silent* connection | an open one on which the proxy has stopped acknowledging packets |
+//! | *move* | one dial more than the wanted number, to a proxy that ranks above a connected one |
 //! | *stand-in* | a proxy of an older generation that is used while a desired one cannot be reached |
 //!
 //! # Rules
@@ -117,9 +123,10 @@ struct PooledConnection {
     settled: bool,
     /// Whether the driver was asked to release it.
     released: bool,
-    /// Whether another connection has claimed its proxy while it was silent.
+    /// Whether another connection has claimed its proxy while this one was silent. This one is then released as
+    /// surplus.
     is_replaced: bool,
-    /// The spread announced by its proxy.
+    /// The spread announced by its proxy; zero before the first announcement.
     spread: Duration,
     /// Whether its proxy is draining, as reported by the proxy itself or by another one.
     draining: bool,
@@ -154,7 +161,8 @@ pub struct Pool {
     lost: Vec<LostProxy>,
     /// Whether streams wait for a connection: see [`Pool::set_urgent`].
     is_urgent: bool,
-    /// The last directed dial that also tries a configured address: see [`Pool::take_fallback`].
+    /// The last directed dial that was given a configured address to try as well: see [`Pool::take_fallback`]. That
+    /// dial may have ended.
     fallback: Option<LeaseId>,
     /// The configured addresses, which are dialled in turn.
     addresses: Vec<String>,
@@ -164,8 +172,8 @@ pub struct Pool {
     configured_failures: Cooldown,
     /// The wait before the next dial to a configured address, after such dials were duplicates.
     duplicates: Cooldown,
-    /// The number of duplicates in a row while the pool looks for proxies behind a load balancer: see
-    /// [`Pool::is_discovering`]. `None` if a failed dial has ended that discovery.
+    /// The number of duplicates in a row during a *discovery*, in which the pool dials a load balancer until it selects
+    /// a missing proxy: see [`Pool::is_discovering`]. `None` if a failed dial has ended the discovery.
     misses: Option<u8>,
     /// The pool dials no proxy before this time.
     paced_until: Time,
@@ -271,7 +279,8 @@ impl Pool {
             connection.spread = spread;
         }
         let others = self.connections.values().map(|other| other.spread);
-        // The spread of a lost connection applies until the next announcement.
+        // Only an announcement recomputes the spread. That of a lost connection therefore still applies to the dials
+        // that replace it.
         self.spread = others.max().unwrap_or_default().max(spread);
     }
 
@@ -297,7 +306,8 @@ impl Pool {
 
         self.retire(now, &name, MemberState::Draining);
 
-        // The replacement is needed well before the drain deadline, whatever other wait applies.
+        // The replacement is needed well before the drain deadline, so its dial begins in the first half of that time.
+        // A wait that is already running is shortened if necessary, but never extended.
         let dial_at = now + jitter.up_to(self.spread.min(within / 2));
         if now < self.paced_until {
             self.paced_until = self.paced_until.min(dial_at);
@@ -324,11 +334,13 @@ impl Pool {
             self.view_changed = now;
         }
 
-        // A discovery starts anew once no connection is missing.
+        // No connection is missing, so the next discovery starts with no duplicates counted.
         if self.misses != Some(0) && self.tracker.claimed_desired() >= want {
             self.misses = Some(0);
         }
 
+        // Each of the first three steps uses the result of the one before: the proxies' distances, the proxies that are
+        // worth a move, and the next one to measure. The last step schedules the search for lost proxies.
         self.update_tiers();
         self.update_moves(now);
         self.update_probes(now);
@@ -350,7 +362,7 @@ impl Pool {
             .values()
             .filter(|known| known.is_alive())
             .map(|known| known.cooldown.until());
-        // An entry is valid until its expiry, inclusive.
+        // An entry is still valid at its expiry, so the poll that removes it must come just after that.
         let expiries = self
             .members
             .values()
@@ -377,6 +389,8 @@ impl Pool {
     /// The numbers of current and wanted connections.
     #[must_use]
     pub fn counts(&self, now: Time) -> Counts {
+        // The tracker drops a proxy that its peers report as down. If it still answers this agent, its connection is
+        // useful, so it counts as both wanted and connected.
         let reported_down = self.connected_but_reported_down();
         let want = self.tracker.want() + reported_down;
         Counts {
@@ -433,6 +447,7 @@ impl Pool {
         })
     }
 
+    /// The proxy at the other end of a connection. `None` if the lease belongs to a dial or to a silent connection.
     fn connected_to(&self, lease: LeaseId) -> Option<&ReachedProxy> {
         Some(&self.connections.get(&lease)?.reached)
     }
@@ -448,7 +463,8 @@ impl Pool {
             .any(|desired| **desired == *proxy.as_str())
     }
 
-    /// The connection to the latest start of a proxy, even if it has been released.
+    /// The connection to the latest start of a proxy, even if it has been released. Of several to that start, one that
+    /// has not been released is preferred.
     fn connection_to(&self, proxy: &NodeName) -> Option<&PooledConnection> {
         self.connections
             .values()

@@ -1,8 +1,9 @@
 //! The lease tracker, which decides whether an agent should dial one more proxy.
 //!
-//! An agent learns of proxies from the lists of members that they send, and has at most one connection to each. A dial
-//! through a load balancer may reach any proxy, so dials must be counted before their proxies are known. Each dial
-//! therefore needs a *lease*, a permission that is bound to a proxy once that proxy has answered.
+//! An agent learns of proxies from the lists of members that they send, and has at most one connection to each. A
+//! *dial* is an attempt to connect to a proxy. Through a load balancer it may reach any proxy, so dials must be counted
+//! before their proxies are known. Each dial therefore needs a *lease*, a permission that is bound to a proxy once that
+//! proxy has answered.
 //!
 //! The [pool](crate::pool) owns the tracker. The tracker decides *whether* to dial; the pool decides which proxy to
 //! dial, and when.
@@ -115,11 +116,13 @@ impl Tracker {
         self.count = count;
     }
 
-    /// Requests a lease for one dial.
+    /// Removes expired proxies, and requests a lease for one dial. Returns `None` if no further dial is wanted.
     pub fn acquire(&mut self, now: Time) -> Option<LeaseId> {
         self.tracked.retain(|_, entry| entry.expiry >= now);
 
         let inflight = self.inflight();
+        // An agent without a connection or without a known proxy must dial even if no connection is wanted, because it
+        // learns of proxies only over a connection. One such dial at a time is enough.
         let first_contact = inflight == 0 && (self.claimed.is_empty() || self.tracked.is_empty());
         let more_wanted = || self.want() > self.claimed_desired() + inflight;
         if !first_contact && !more_wanted() {
@@ -151,6 +154,7 @@ impl Tracker {
         let Some(name) = self.resolve(principals) else {
             return false;
         };
+        // The lease must exist, and must not have claimed a proxy yet.
         let Some(claim @ None) = self.leases.get_mut(&lease) else {
             return false;
         };
@@ -172,6 +176,8 @@ impl Tracker {
     }
 
     /// Undoes the release of a lease that had claimed `name`. Returns `false` if another one has claimed it since.
+    ///
+    /// The pool calls this when a connection that it has given up as silent answers again.
     pub(crate) fn reclaim(&mut self, lease: LeaseId, name: &str) -> bool {
         debug_assert!(
             !self.leases.contains_key(&lease),
@@ -233,6 +239,7 @@ impl Tracker {
         }
 
         self.tracked.iter().filter_map(move |(name, entry)| {
+            // If the map is empty, the one generation that all proxies have applies.
             let of_group = newest.get(&*entry.group).copied().or(highest);
             (of_group == Some(entry.generation)).then_some(name)
         })

@@ -1,7 +1,7 @@
 //! The values that the [pool](super) exchanges with its driver, the code that opens and closes the connections.
 //!
-//! The pool returns an [`Action`]. When a dial is answered, the driver reports the [`ReachedProxy`], and gets a
-//! [`Verdict`]. A *lease* identifies a dial, and later its connection.
+//! The pool returns an [`Action`]. When a *dial*, an attempt to connect to a proxy, is answered, the driver reports the
+//! [`ReachedProxy`], and gets a [`Verdict`]. A *lease* identifies a dial, and later its connection.
 
 use crate::name::{Generation, Group, NodeName};
 use crate::tracker::LeaseId;
@@ -11,7 +11,8 @@ use super::ReleaseReason;
 /// The destination of a dial.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum DialDestination {
-    /// Any proxy that answers at this configured address. Dial it from a new socket.
+    /// Any proxy that answers at this configured address. Dial it from a new socket, so that a load balancer sees a new
+    /// flow, and can select another proxy.
     Configured {
         /// The address as written in the config.
         address: String,
@@ -73,12 +74,13 @@ pub struct Counts {
     /// [`Tracker::want`](crate::tracker::Tracker::want) and the connected proxies that their peers report as down,
     /// because those may only be cut off from their peers.
     pub desired: usize,
-    /// Desired proxies that are connected.
+    /// How many connections count towards `desired`: those to live proxies of the newest generation, and those to the
+    /// proxies reported as down that `desired` includes. If no proxy is wanted, any one connection counts.
     pub connected: usize,
     /// All connections, including those to old generations and draining proxies.
     pub held: usize,
     /// Dials in progress.
     pub dialling: usize,
-    /// Proxies that are not connected and cool down after a failure.
+    /// Proxies that are not connected, and are not dialled yet because of the wait after a failure.
     pub cooling: usize,
 }

@@ -1,7 +1,10 @@
 //! Waits after failures: exponential backoff with full jitter.
 //!
-//! The [pool](super) has one [`Cooldown`] for each known proxy, and two for its configured addresses, so that the
-//! failures of one destination do not delay the dials to another.
+//! The [pool](super) has one [`Cooldown`] for each known proxy, so that the failures of one proxy do not delay the
+//! dials (attempts to connect) to another.
+//!
+//! The configured addresses share two more: one for dials that have failed, and one for dials that have reached a proxy
+//! that was already connected. The latter is normal behind a load balancer, so its waits have shorter bounds.
 
 use std::time::Duration;
 
@@ -53,12 +56,13 @@ impl Cooldown {
         *self = Self::default();
     }
 
-    /// Ends the wait, but keeps the count of failures: the connection may still fail.
+    /// Ends the wait, but keeps the count of failures. The pool calls this when a dial has succeeded. The new
+    /// connection may close again at once, and the next wait must then be longer.
     pub(super) fn lift(&mut self) {
         self.until = Time::ZERO;
     }
 
-    /// Starts a wait without a failure.
+    /// Starts a wait without counting a failure, so that later waits do not grow.
     pub(super) fn wait_until(&mut self, until: Time) {
         self.until = until;
     }

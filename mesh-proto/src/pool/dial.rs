@@ -1,7 +1,7 @@
-//! Chooses the next dial of the [pool](super), and starts the waits after failures.
+//! Chooses the next *dial* of the [pool](super), an attempt to connect to a proxy, and starts the waits after failures.
 //!
-//! Each poll calls [`Pool::poll_dial`], which chooses a destination, and then requests a lease from the
-//! [tracker](crate::tracker). The destinations are tried in this order:
+//! Each poll calls [`Pool::poll_dial`], which chooses a destination, and then requests a *lease*, the permission for
+//! one more dial, from the [tracker](crate::tracker). The destinations are tried in this order:
 //!
 //! 1. A proxy whose last dial has not failed, at its advertised addresses. This is a *directed* dial. The proxy is a
 //!    *desired* one, of the newest generation, or a *stand-in* of an older generation while a desired one is
@@ -14,6 +14,9 @@
 //! during a discovery, so they do not make the waits grow.
 //!
 //! Most waits depend on the *spread*, the time over which the proxies want the dials of a fleet to arrive.
+//!
+//! The driver may add a configured address to a directed dial ([`Pool::take_fallback`]). The handlers of failures, in
+//! `outcome.rs` and `silent.rs`, start the waits through the functions at the end of this file.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -33,7 +36,8 @@ const MISSES_CHANCE_MIN: f64 = 1e-4;
 /// The maximum number of misses in a row of one discovery.
 const MISSES_MAX: u8 = 64;
 
-/// During a discovery, proxies that have failed are not dialled if the load balancer may be dialled within this time.
+/// During a discovery, proxies that have failed are not dialled if the wait for the load balancer ends within this
+/// time.
 const DISCOVERY_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// A proxy that could be dialled.
@@ -47,8 +51,8 @@ impl Pool {
         }
         let destination = self.choose_destination(now)?;
         let lease = if self.is_dialling_for_move() {
-            // The extra dial to a better proxy holds a lease. It may take long, and must not delay the replacement of a
-            // lost connection.
+            // A *move*, the extra dial with which the pool rebalances, holds a lease. It may take long, and must not
+            // delay the replacement of a lost connection.
             self.acquire_one_more(now)?
         } else {
             self.tracker.acquire(now)?
@@ -65,6 +69,7 @@ impl Pool {
         let is_taken = self
             .fallback
             .is_some_and(|dial| self.dials.contains_key(&dial));
+        // `dials` has `None` for a dial that already goes to a configured address, and so needs no fallback.
         if is_taken || self.dials.get(&lease)?.is_none() || self.in_use().next().is_some() {
             return None;
         }
@@ -85,6 +90,8 @@ impl Pool {
     }
 
     /// Turns a directed dial into one to a configured address, because its fallback has answered first.
+    ///
+    /// The proxy that was dialled then counts as unreachable. Does nothing for a dial that is not directed.
     #[doc(hidden)]
     pub fn fallback_answered(&mut self, lease: LeaseId) {
         let proxy = self.dials.get_mut(&lease).and_then(Option::take);
@@ -97,10 +104,13 @@ impl Pool {
     /// still explain why that has not selected a missing proxy.
     fn is_discovering(&self) -> bool {
         let count = |proxies| f64::from(u32::try_from(proxies).unwrap_or(u32::MAX));
+        // The chance that a balancer that chooses at random selects a connected proxy.
         let miss_chance =
             count(self.tracker.claimed_desired()) / count(self.tracker.desired().count().max(1));
         let is_plausible =
             |misses| misses < MISSES_MAX && miss_chance.powi(i32::from(misses)) > MISSES_CHANCE_MIN;
+        // Without a connection, no dial can miss. `search_dials` is above zero only if all connections were made
+        // through configured addresses, and one of those may be a load balancer.
         miss_chance > 0.0 && self.misses.is_some_and(is_plausible) && self.search_dials() > 0
     }
 
@@ -112,6 +122,7 @@ impl Pool {
 
     /// Requests a lease as though the connection count were one higher.
     pub(super) fn acquire_one_more(&mut self, now: Time) -> Option<LeaseId> {
+        // A count of 0 already means a connection to each desired proxy. Raising it to 1 would lower the limit.
         if self.count() > 0 {
             let count = self.count().saturating_add(1);
             self.tracker.set_connection_count(count);
@@ -142,6 +153,7 @@ impl Pool {
 
         let candidates = self.candidates();
         let stand_ins = self.stand_ins();
+        // With `true`, these choose among the proxies whose last dial has failed, and with `false` among the others.
         let best = |is_unreachable| self.best_of(now, &candidates, is_unreachable);
         let stand_in = |is_unreachable| self.best_of(now, &stand_ins, is_unreachable);
 
@@ -165,6 +177,8 @@ impl Pool {
             .iter()
             .filter(|(_, known)| known.is_unreachable)
             .count();
+        // A stand-in comes before a desired proxy here. There are stand-ins only while connections are missing, and a
+        // desired proxy has failed or none can be dialled directly.
         let untried = || stand_in(false).or_else(|| best(false));
         let failed = || {
             // Behind a load balancer, the advertised addresses are probably private. A dial to one would hold its lease
@@ -213,6 +227,8 @@ impl Pool {
     fn stand_ins(&self) -> Vec<Candidate<'_>> {
         let dialled = self.dials.values().flatten();
         let dialled = dialled.filter(|proxy| !self.is_desired(proxy));
+        // No further stand-in is needed if the working connections, of any generation, and the stand-ins that are being
+        // dialled make up the wanted number.
         if self.serving().count() + dialled.count() >= self.tracker.want()
             || !self.allows_stand_ins()
         {
@@ -241,14 +257,16 @@ impl Pool {
         let is_dialled = |name| self.dials.values().flatten().any(|proxy| proxy == name);
         let tier = |name: &NodeName| self.distances.tier(name);
 
-        // A tier is a set of about equally distant proxies. If no connection is left, a whole zone may be lost, and
-        // each dial to it would prolong the outage. Tiers with a failed proxy therefore come last.
+        // A tier is a set of about equally distant proxies, and tier 0 is the nearest. If no connection is left, a
+        // whole zone may be lost, and each dial to it would prolong the outage. Tiers with a failed proxy therefore
+        // come last.
         let has_no_connection = self.in_use().next().is_none();
         let failed_tiers: BTreeSet<usize> = candidates
             .iter()
             .filter(|(_, known)| has_no_connection && known.is_unreachable)
             .map(|(name, _)| tier(name))
             .collect();
+        // Of two or more connections, the last one is reserved for a far proxy, in case the near ones fail together.
         let wants_far = candidates.iter().any(|(name, _)| tier(name) > 0) && self.lacks_only_far();
         candidates
             .iter()
@@ -258,7 +276,9 @@ impl Pool {
                     && !is_dialled(*name)
             })
             .max_by_key(|(name, _)| {
-                // The criteria, the most important first. The name only breaks ties.
+                // The criteria, the most important first. A proxy whose connection is silent probably will not answer a
+                // dial either. The rank is a hash of both names, which spreads a fleet evenly. The name only breaks
+                // ties.
                 (
                     !self.is_silent(name),
                     !failed_tiers.contains(&tier(name)),
@@ -311,6 +331,9 @@ impl Pool {
             // connection wait for it, so those failures must not delay the next dial.
             self.configured_failures.reset();
         }
+        // The configured addresses must wait too in two cases, or the agent could redial in a tight loop. An unknown
+        // proxy has no wait of its own. And an address whose connection has ended before it settled, within a few
+        // seconds, may lead to the same proxy again.
         if !is_known || (connection.via_configured_address && !connection.settled) {
             self.configured_failed(now, jitter);
         }
@@ -320,6 +343,7 @@ impl Pool {
     /// Starts the wait for the configured addresses after a failed dial, or after its connection has failed.
     /// If another connection is open, the wait begins only after the spread.
     pub(super) fn configured_failed(&mut self, now: Time, jitter: &mut dyn JitterSource) {
+        // A failure ends the discovery, so later duplicates make the waits grow.
         self.misses = None;
         let delays = self.failure_delays();
         if self.in_use().next().is_some() {
@@ -337,6 +361,7 @@ impl Pool {
             first: self.limits.duplicate_first,
             max: self.limits.duplicate_max,
         };
+        // The miss was expected, so the wait below starts from its first bound again.
         if self.is_discovering() {
             self.duplicates.reset();
         }

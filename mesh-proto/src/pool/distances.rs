@@ -9,8 +9,12 @@
 //! - Any peer is at least as far away as the difference of the two round trips.
 //!
 //! Tier 0 has the proxies that are [near](is_near), that is, about as near as the nearest one. Tier 1 has those that
-//! are near among the rest, and so on. Each poll of the pool updates the tiers ([`Pool::update_tiers`]), and the choice
-//! of dials and moves reads them.
+//! are near among the rest, and so on. Each poll of the pool updates the tiers ([`Pool::update_tiers`]). The pool reads
+//! them when it chooses a proxy to connect to, or to move a connection to. Only *desired* proxies have tiers: the live
+//! ones of the newest generation.
+//!
+//! `is_near(a, b, wide)` is true if `a` exceeds `b` by no more than a margin. With `wide` set, the margin is doubled,
+//! so that jitter does not reverse an earlier result.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -95,7 +99,7 @@ struct Measurement {
     peers: BTreeMap<NodeName, Shortest>,
     /// When the last sample arrived.
     at: Time,
-    /// The number of samples after the first one.
+    /// The number of samples after the first one. It is the index into [`REPEAT_WAITS`].
     repeats: usize,
     /// When a connection, and not a probe, last measured it.
     used_at: Option<Time>,
@@ -128,7 +132,8 @@ pub(super) struct Distances {
     tiers: BTreeMap<NodeName, usize>,
     /// The desired proxies that may be near, and that no measurement covers.
     unknown: Vec<NodeName>,
-    /// The measured proxies that may be near, and that are much farther than other measurements suggest.
+    /// The measured proxies whose measurements are much longer than the lower bounds from other measurements, and that
+    /// would be near at those bounds. They are probed again.
     doubtful: Vec<NodeName>,
 }
 
@@ -141,8 +146,8 @@ impl Distances {
     /// The proxies that are worth a probe: those at an unknown distance, and those whose measurements are outdated or
     /// doubtful.
     ///
-    /// A proxy that no peer has reported yet has just started, and the next report usually covers it, so it is included
-    /// only if it `is_urgent`.
+    /// A proxy that no peer has reported yet has just started, and the next report usually covers it. It is included
+    /// only if `is_urgent` returns `true` for it, which the pool does for a proxy that it would move a connection to.
     pub(super) fn missing(
         &self,
         now: Time,
@@ -162,6 +167,7 @@ impl Distances {
         unknown.chain(outdated.map(|(name, _)| name))
     }
 
+    /// Whether `proxy` may be near, and no measurement covers it.
     pub(super) fn is_unknown(&self, proxy: &NodeName) -> bool {
         self.unknown.contains(proxy)
     }
@@ -204,6 +210,8 @@ impl Distances {
         let mut tiers = BTreeMap::new();
         let mut doubtful = Vec::new();
         for (&name, distance) in desired.iter().zip(distances) {
+            // The measurement is doubtful if the lower bound allows the proxy to be near, and the measured distance is
+            // clearly longer than that bound.
             if self.measured.contains_key(name)
                 && let Some((distance, bound)) = distance.zip(self.surely_at_least(name))
                 && !is_far(&bound)
@@ -215,6 +223,7 @@ impl Distances {
             if let Some(distance) = distance.or_else(|| self.at_least(name).filter(is_far)) {
                 rest.push((name, distance, earlier));
             } else {
+                // The proxy keeps its earlier tier, if it had one, until it is measured.
                 tiers.extend(earlier.map(|tier| (name.clone(), tier)));
                 unknown.push(name.clone());
             }
@@ -273,6 +282,7 @@ impl Pool {
         for (_, connection) in self.in_use() {
             let proxy = &connection.reached.proxy;
             let distance = self.distances.distance(proxy);
+            // One connection that is near, or at an unknown distance, means that there is no failover.
             far.push((
                 distance.filter(|distance| !is_near(*distance, nearest, true))?,
                 proxy,
@@ -307,6 +317,7 @@ impl Pool {
                 ..earlier
             },
             None => Measurement {
+                // A measurement that covers this proxy may have had more samples, so it is the starting value.
                 own: Shortest::new(covered.unwrap_or(own)),
                 peers: BTreeMap::new(),
                 at: now,
@@ -324,7 +335,8 @@ impl Pool {
                 .values()
                 .all(|other| is_near(before, other.own.time, true))
         {
-            // The nearest proxy has become far, so the agent may be in another network.
+            // The round trip of the nearest proxy has risen for good, so the agent may be in another network. All other
+            // measurements are then worthless.
             measured.clear();
         }
 
@@ -336,6 +348,8 @@ impl Pool {
             shortest.add(now, hop);
         }
 
+        // An outdated measurement stays, and is repeated by a probe, only if its proxy is still known and the new
+        // measurement does not cover it.
         measured.retain(|name, other| {
             !other.is_outdated(now) || (is_relevant(name) && !measurement.covers(name))
         });
@@ -350,8 +364,10 @@ impl Pool {
     }
 
     /// Recomputes the tiers. There are none unless the pool rebalances, has a connection count, and has measured a
-    /// proxy.
+    /// proxy. A count of 0 means a connection to each proxy, which leaves nothing to choose.
     pub(super) fn update_tiers(&mut self) {
+        // A move that has opened its connection still needs the tiers, to choose the connection to release, even if
+        // rebalancing was switched off meanwhile.
         let chooses = self.count() > 0 && (self.rebalances() || self.has_moved());
         let mut desired = Vec::new();
         if chooses && !self.distances.measured.is_empty() {
@@ -363,7 +379,8 @@ impl Pool {
 
     /// Reorders `names`, which are in the order of their hashes, by their tiers.
     ///
-    /// With two or more wanted connections, the last one is for a far proxy. The order is then:
+    /// With two or more wanted connections, the last one is for a far proxy, in case the near ones fail together. The
+    /// order is then:
     ///
     /// 1. the near proxies, up to the one that has the last of the near connections;
     /// 2. the far proxies, up to the first one that is connected;
@@ -390,6 +407,7 @@ impl Pool {
         };
         let near_leading = end(&names[..near], near_wanted);
         let far_leading = end(&names[near..], 1);
+        // Moves the leading far proxies (part 2 of the order) in front of the remaining near ones.
         names[near_leading..near + far_leading].rotate_right(far_leading);
     }
 

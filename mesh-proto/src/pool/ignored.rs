@@ -27,7 +27,7 @@ labels! {
     pub const ALL;
 }
 
-/// The number of ignored parts of one list, by reason.
+/// The number of ignored parts of one list, by reason. The array has the order of the variants of [`Ignored`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct IgnoredCounts([u64; Ignored::ALL.len()]);
 

@@ -6,8 +6,9 @@ use crate::wire::MEMBERS_MAX;
 
 /// Limits and durations of a pool.
 ///
-/// A wait after a failure is random, from zero to a *bound* that doubles with each failure. The *spread* is a duration,
-/// announced by the proxies, over which the agents of a fleet distribute their dials.
+/// A *dial* is an attempt to connect to a proxy. A wait after a failure is random, from zero to a *bound* that doubles
+/// with each failure. The *spread* is a duration, announced by the proxies, over which the agents of a fleet distribute
+/// their dials.
 #[derive(Debug, Clone)]
 pub struct Limits {
     /// The maximum number of concurrent dials.
@@ -15,8 +16,8 @@ pub struct Limits {
     /// The maximum number of known proxies, not counting connected ones. Further ones are ignored and
     /// counted.
     pub members_max: usize,
-    /// The minimum time to live of an entry. Failures are forgotten together with the entry, so a shorter
-    /// one would permit immediate dials after failures.
+    /// The minimum time to live of an entry in a list of proxies. A proxy's failures are forgotten together with its
+    /// entry, so a shorter time would permit immediate dials after failures.
     pub ttl_min: Duration,
     /// The maximum time to live of an entry.
     pub ttl_max: Duration,

@@ -1,12 +1,16 @@
 //! Looks for proxies that the agent has lost, and that no other proxy reports as alive.
 //!
-//! Such a proxy has usually crashed. But it may only be cut off from its peers, and then no list of members names it
-//! again, although users still connect to it. So an agent that wants more connections sends it a [probe](super::probe),
-//! a short test connection, less and less often. If it answers, it becomes a member again. Until then the pool does not
-//! want a connection to it, so none counts as missing.
+//! Such a proxy has usually crashed. But in a network partition it is only cut off from its peers, and users still
+//! connect to it. The peers report it as down, so their lists of members would never lead the agent back to it. An
+//! agent that has room for more connections therefore sends it a [probe](super::probe), a short test connection, less
+//! and less often. If it answers, it becomes a member again. Until then the pool does not want a connection to it, so
+//! none counts as missing.
 //!
 //! The pool calls [`Pool::record_lost`] when a connection fails, and [`Pool::update_lost`] in each poll. A probe begins
 //! in [`Pool::poll_lost`], and ends in [`Pool::probed_lost`].
+//!
+//! In a partition, the agent may also still be connected to a proxy that its peers report as down. [`Pool::counts`]
+//! includes such connections through [`Pool::connected_but_reported_down`].
 
 use std::time::Duration;
 
@@ -14,14 +18,16 @@ use super::{IgnoredCounts, Member, MemberState, Pool, PooledConnection, Probe, r
 use crate::name::NodeName;
 use crate::time::Time;
 
-/// The most lost proxies that are remembered. One of them is enough to learn the others of its part of the mesh.
+/// The most lost proxies that are remembered. Finding one is enough, because it lists the others on its side of a
+/// partition.
 const LOST_MAX: usize = 8;
 
 /// How long a lost proxy is remembered.
 const MEMORY: Duration = Duration::from_hours(24);
 
 /// The wait before a probe is the time since the loss divided by this, but from [`WAIT_MIN`] to [`WAIT_MAX`]. A delay
-/// derived from the agent's name is added: up to as much again, or up to the pool's spread if that is longer.
+/// derived from the agent's name is added, so that a fleet does not probe all at once. It is up to as much again, or up
+/// to the *spread* if that is longer: the time over which the proxies want a fleet's connections to arrive.
 const AGE_DIVISOR: u32 = 8;
 const WAIT_MIN: Duration = Duration::from_secs(5);
 const WAIT_MAX: Duration = Duration::from_mins(10);
@@ -48,7 +54,8 @@ enum Search {
 }
 
 impl Pool {
-    /// Remembers the proxy of a connection that has failed, unless it was about to stop.
+    /// Remembers the proxy of a connection that has failed. Does nothing if the proxy's entry has expired, if the proxy
+    /// was about to stop, or if the agent has another connection to it.
     pub(super) fn record_lost(&mut self, now: Time, connection: &PooledConnection) {
         let name = &connection.reached.proxy;
         let Some(known) = self.members.get(name) else {
@@ -85,7 +92,7 @@ impl Pool {
         self.lost.retain(|lost| lost.member.name != *name);
     }
 
-    /// Schedules the next probe of each lost proxy that is needed.
+    /// Forgets the proxies that were lost too long ago, and schedules the next probe of each one that is needed.
     pub(super) fn update_lost(&mut self, now: Time) {
         let mut all = std::mem::take(&mut self.lost);
         all.retain(|lost| now < lost.since + MEMORY);
@@ -101,17 +108,21 @@ impl Pool {
         self.lost = all;
     }
 
-    /// Whether the agent would connect to this proxy, but has no dial that could find it.
+    /// Whether the agent would connect to this proxy, and only a probe can find it.
     ///
-    /// An agent without any connection dials its configured addresses anyway. A proxy that advertises no address can
-    /// only be found through a load balancer, which [`Self::search_dials`] indicates.
+    /// An agent without any connection tries its configured addresses anyway, and the pool connects to a live proxy
+    /// without a probe. A proxy is not needed either if a newer generation of its deployment is alive.
     fn needs_lost(&self, lost: &Member) -> bool {
+        // The number of connections that the agent should keep; 0 means one to each proxy.
         let count = usize::try_from(self.count()).unwrap_or(usize::MAX);
         let connections = self.in_use().count();
         let is_alive_or_replaced = self.members.iter().any(|(name, known)| {
             let is_newer = known.group == lost.group && known.generation > lost.generation;
             known.is_alive() && (*name == lost.name || is_newer)
         });
+        // A proxy that advertises no address can only be found through a load balancer. `search_dials` is above zero
+        // only if the agent has reached all its proxies through configured addresses, and one of those is not a proxy's
+        // own, and so may be a balancer.
         let has_address = !lost.addresses.is_empty() || self.search_dials() > 0;
         connections > 0
             && (count == 0 || connections < count)
@@ -122,7 +133,8 @@ impl Pool {
     /// Counts the proxies that answer this agent although a peer reports them as down. In a partition, each side
     /// reports the proxies of the other side as down.
     ///
-    /// The result is limited, so that these and the wanted connections together do not exceed the connection count.
+    /// The pool wants connections only to proxies that are reported as alive. The result is limited to the part of the
+    /// connection count that those leave unused. A count of 0 sets no limit.
     pub(super) fn connected_but_reported_down(&self) -> usize {
         let is_reported_down = |connection: &PooledConnection| {
             let known = self.members.get(&connection.reached.proxy);
@@ -146,7 +158,7 @@ impl Pool {
         })
     }
 
-    /// Returns a probe that is due.
+    /// Returns a probe that is due. The caller, [`Pool::poll_probe`], ensures that no other probe is running.
     pub(super) fn poll_lost(&mut self, now: Time) -> Option<Probe> {
         debug_assert!(
             self.lost.iter().all(|lost| lost.search != Search::Probing),
@@ -155,6 +167,8 @@ impl Pool {
 
         let is_due = |lost: &LostProxy| matches!(lost.search, Search::Due(at) if at <= now);
         let index = self.lost.iter().position(is_due)?;
+        // If the agent depends on a load balancer, the probe tries that too, because the advertised addresses may be
+        // private.
         let balancer = self.addresses.get(self.next_address);
         let fallback = balancer.filter(|_| self.search_dials() > 0).cloned();
         let lost = &mut self.lost[index];
@@ -166,11 +180,13 @@ impl Pool {
         })
     }
 
-    /// Handles the end of a probe of [`Self::poll_lost`]. A load balancer may have led to any proxy.
+    /// Handles the end of a probe of [`Self::poll_lost`]. `reached` is the proxy that has answered, if any. A load
+    /// balancer may have led to another proxy than the probed one, so any lost proxy counts as found.
     pub(super) fn probed_lost(&mut self, now: Time, reached: Option<&NodeName>) {
         let mut found = None;
         for lost in &mut self.lost {
             if lost.search == Search::Probing {
+                // `update_lost` schedules the next probe, if one is still needed.
                 lost.search = Search::Unneeded;
             }
             if Some(&lost.member.name) == reached {

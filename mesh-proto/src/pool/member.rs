@@ -8,7 +8,8 @@
 //! - A proxy that is missing from a list stays known until its entry expires.
 //!
 //! Live proxies are passed on to the [tracker](crate::tracker), which derives the number of wanted connections from
-//! them. Draining and stopped ones are *retired*: removed from the tracker, so that they are not dialled.
+//! them. Draining and stopped ones are *retired*: removed from the tracker, so that the pool does not dial (try to
+//! connect to) them.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -114,8 +115,9 @@ impl Pool {
             }
         }
 
-        // The first list is new only to this agent. Later changes reach the whole fleet at the same time,
-        // and the agents must not all dial the new proxy at once.
+        // The first lists, within a few seconds, are new only to this agent, so it dials at once. Later changes reach
+        // the whole fleet at the same time, and the agents must not all dial the new proxy at once. Each therefore
+        // delays its dials by its own part of the spread, the time that the proxies have announced for this.
         let is_first = self
             .first_members_at
             .is_some_and(|first| now < first + self.limits.settle);
@@ -155,6 +157,7 @@ impl Pool {
             known.epoch == member.epoch && known.generation > member.generation
         });
         if is_sender {
+            // A proxy's entry for itself is applied even with a lower generation, but is counted as stale.
             ignored.add(Ignored::Stale, usize::from(is_downgrade));
         } else {
             if let Some(connection) = connection
@@ -164,6 +167,7 @@ impl Pool {
                     // Other proxies may not yet know that it drains.
                     return false;
                 }
+                // What the proxy has reported in its own hello takes precedence over this entry from another proxy.
                 member.group = connection.reached.group.clone();
                 member.generation = connection.reached.generation;
             } else if is_downgrade {
@@ -178,6 +182,7 @@ impl Pool {
             return false;
         }
         if is_sender {
+            // The proxy reports itself as alive, which overrides another proxy's report that it drains.
             self.set_draining(&member.name, false);
         }
         self.apply_alive_member(now, member, ignored)
@@ -253,9 +258,9 @@ impl Pool {
         is_changed && !self.is_connected(&member.name)
     }
 
-    /// Records a proxy that has just answered as alive, whatever other proxies have reported, so that no
-    /// unnecessary dial is made before its own list arrives. `members_max` does not apply, because the proxy
-    /// certainly exists. Returns whether it is known to be draining.
+    /// Records a proxy that has just answered as alive, even if other proxies have reported it as gone, so that no
+    /// unnecessary dial is made before its own list arrives. `members_max` does not apply, because the proxy certainly
+    /// exists. Returns whether it is known to be draining, in which case it stays retired.
     pub(super) fn record_reached(&mut self, now: Time, reached: &ReachedProxy) -> bool {
         let ttl = DEFAULT_TTL.min(self.limits.ttl_max);
         let Some(known) = self.members.get_mut(&reached.proxy) else {
@@ -267,11 +272,12 @@ impl Pool {
             return false;
         };
         if known.epoch > reached.epoch {
-            // An earlier start has answered, or the proxy has lost its epoch. The entry of the newer start expires if
-            // no proxy reports it any more.
+            // An earlier start has answered, or the proxy has lost its stored epoch, and counts from a lower one. The
+            // entry of the newer start is kept, and expires if no proxy reports it any more.
             return false;
         }
         let is_restarted = known.epoch < reached.epoch;
+        // A draining proxy may still answer. Only a restart ends its drain.
         if known.state == MemberState::Draining && !is_restarted {
             return true;
         }
@@ -333,6 +339,7 @@ impl Pool {
         });
     }
 
+    /// Sets whether the connections to `proxy` count as draining, in which case they are replaced and then released.
     fn set_draining(&mut self, proxy: &NodeName, draining: bool) {
         for connection in self.connections.values_mut() {
             if connection.reached.proxy == *proxy {

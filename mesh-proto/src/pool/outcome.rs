@@ -1,8 +1,9 @@
-//! Handles the driver's reports to the [pool](super): a dial was answered, a dial has failed, or a connection has
-//! ended.
+//! Handles the driver's reports to the [pool](super): a *dial* (an attempt to connect to a proxy) was answered, a dial
+//! has failed, or a connection has ended.
 //!
-//! Each outcome updates the tracker, and starts or ends the wait before the next dial to the same destination. That
-//! destination depends on the kind of the dial:
+//! Each outcome updates the [tracker](crate::tracker). There, a *lease* identifies a dial and then its connection, and
+//! *claims* a proxy while it is the one connection to that proxy. Each outcome also starts or ends the wait before the
+//! next dial to the same destination. That destination depends on the kind of the dial:
 //!
 //! | dial | value in `Pool::dials` | waits |
 //! |---|---|---|
@@ -55,14 +56,18 @@ impl Pool {
         if is_claimed {
             self.connections.insert(lease, connection);
         }
+        // The connection is rejected if the dial does not accept this proxy, if another connection claims it, or if it
+        // is not a desired one (live, and of the newest generation) and there are enough other connections.
         if !is_claimed || self.is_superfluous(lease) {
             self.tracker.release(lease);
             self.connections.remove(&lease);
             match directed {
+                // The proxy that was dialled is still not connected, and would otherwise be dialled again at once.
                 Some(directed) if !self.is_connected(&directed) => {
                     self.cool_down(now, &directed, jitter);
                 }
                 None if !is_move => self.configured_duplicate(now, jitter),
+                // A connected proxy is not dialled again, and a move has waits of its own.
                 Some(_) | None => {}
             }
             if is_move {
@@ -77,6 +82,7 @@ impl Pool {
             self.move_connected();
         }
         if let Some(known) = self.members.get_mut(&proxy) {
+            // `lift` ends the wait, but keeps the count of failures until the connection has lasted a few seconds.
             known.cooldown.lift();
             // Only a directed dial shows that the advertised addresses work.
             known.is_unreachable &= directed.is_none();
@@ -88,13 +94,18 @@ impl Pool {
             None => {
                 self.configured_failures.lift();
                 if self.is_desired(&proxy) {
+                    // The address has led to a missing proxy, so the count of dials in a row that found none starts
+                    // anew.
                     self.duplicates.reset();
                     self.misses = Some(0);
                     if has_others {
+                        // The agent is reachable already, so its next dial there waits for the *spread*, the time over
+                        // which the proxies want a fleet's dials to arrive.
                         self.duplicates.wait_until(now + self.spread);
                     }
                 } else if has_others {
-                    // The connection is kept, but its proxy is not a desired one.
+                    // The connection is kept, but a desired proxy is still missing, so the address waits as after a
+                    // duplicate.
                     self.configured_duplicate(now, jitter);
                 }
             }
@@ -118,18 +129,21 @@ impl Pool {
     /// The state of the lease shows which one it was, so that a driver that confuses them because of a race neither
     /// leaks a lease nor skips a wait.
     fn ended(&mut self, now: Time, lease: LeaseId, jitter: &mut dyn JitterSource) {
+        // The waits below depend on whether the connection has *settled*, that is, has lasted a few seconds.
         self.mark_settled(now);
         let was_claimed = self.tracker.claimed_by(lease).is_some();
         self.tracker.release(lease);
 
         match self.dials.remove(&lease) {
+            // A directed dial has failed.
             Some(Some(proxy)) => {
                 if let Some(known) = self.members.get_mut(&proxy) {
                     known.is_unreachable = true;
                 }
                 self.cool_down(now, &proxy, jitter);
             }
-            // The failed dial of a move starts no wait, because that would delay the dials after a loss.
+            // A dial to a configured address has failed. That of a move starts no wait, because the wait would delay
+            // the dials after a loss.
             Some(None) if !self.is_move(lease) => self.configured_failed(now, jitter),
             Some(None) | None => {}
         }
@@ -137,6 +151,8 @@ impl Pool {
             self.move_failed(now);
         }
 
+        // The pool has treated a silent connection as lost since it fell silent, so no wait starts now. `record_lost`
+        // remembers the proxy for later probes, and a *setback* delays moves to it.
         if let Some(connection) = self.silent.remove(&lease) {
             self.record_lost(now, &connection);
             let reached = &connection.reached;

@@ -17,7 +17,8 @@ use crate::backoff::Backoff;
 use crate::name::NodeName;
 use crate::time::Time;
 
-/// The bound of an agent's own delay before its first probe, unless the fleet needs a longer one.
+/// The least bound of an agent's own delay before its first probe. The delay is derived from the agent's name, so that
+/// a fleet does not probe all at once.
 const DELAY_BOUND_MIN: Duration = Duration::from_secs(10);
 
 /// The waits after a probe, by the number of failures in a row.
@@ -44,7 +45,7 @@ pub(super) struct Probing {
     is_running: bool,
     /// Whether the running probe looks for a lost proxy.
     is_for_lost: bool,
-    /// Whether a distance is unknown, and not only to be confirmed.
+    /// Whether one of the proxies to be probed has no known distance. The others only have a measurement to confirm.
     has_unknown: bool,
     /// The end of the wait after the last probe, while proxies remain to be measured.
     resume_at: Option<Time>,
@@ -60,6 +61,8 @@ impl Probing {
     }
 
     /// Whether [moves](super::rebalance) to better proxies wait for a probe, whose result may change their destination.
+    ///
+    /// They do not wait after a failed probe, because the proxy may stay out of reach.
     pub(super) fn delays_moves(&self) -> bool {
         self.failures == 0 && self.has_unknown
     }
@@ -78,12 +81,15 @@ impl Pool {
             return Some(probe);
         }
 
+        // The pool is at rest when it has exactly the wanted connections, and is not changing them.
         if self.probing.due_at()? > now || !self.is_at_rest(now) {
             return None;
         }
         let (proxy, _) = self.probing.next.take()?;
         let addresses = self.members.get(&proxy)?.addresses.clone();
         self.probing.is_running = true;
+        // After a failure, the advertised addresses may be private. The probe then also tries a configured address, if
+        // the agent depends on a load balancer, which is when `search_dials` is above zero.
         let fallback = self.addresses.get(self.next_address).cloned();
         let fallback = fallback.filter(|_| self.probing.failures > 0 && self.search_dials() > 0);
         Some(Probe {
@@ -93,7 +99,8 @@ impl Pool {
         })
     }
 
-    /// Handles the end of a probe of `proxy`, with the proxy that has answered. A failure does not affect dials.
+    /// Handles the end of a probe of `proxy`. `result` has the proxy that has answered, if any, and its round trips. A
+    /// failure delays the next probe, but not the pool's attempts to connect.
     #[doc(hidden)]
     pub fn probed(&mut self, now: Time, proxy: &NodeName, result: Option<(NodeName, RoundTrips)>) {
         self.probing.is_running = false;
@@ -132,6 +139,8 @@ impl Pool {
                 && !self.is_connected(name)
         };
         let mut missing: Vec<NodeName> = Vec::new();
+        // Distances matter only if the agent has a choice, because it wants fewer connections than there are usable
+        // (*desired*) proxies. A *better* proxy is one that the pool would move a connection to.
         if self.rebalances() && want < desired {
             let all = self.distances.missing(now, |name| self.is_better(name));
             missing.extend(all.filter(can_be_probed).cloned());
@@ -139,6 +148,7 @@ impl Pool {
 
         let state = &mut self.probing;
         state.failed.retain(|name| missing.contains(name));
+        // Once all have failed, a new round begins.
         if state.failed.len() == missing.len() {
             state.failed.clear();
         }
@@ -148,11 +158,14 @@ impl Pool {
             return;
         };
 
-        // The spread is long enough for the dials of one proxy's share of the agents. But the whole fleet may probe the
-        // only proxy of a new zone, so the delay is scaled by the number of shares.
+        // The proxies announce a *spread*, the time in which one proxy can accept the connections of its share of the
+        // agents. But the whole fleet may probe the only proxy of a new zone, so the delay is scaled by the number of
+        // shares.
         let shares = u32::try_from(desired.div_ceil(want.max(1))).unwrap_or(u32::MAX);
         let bound = self.spread.saturating_mul(shares);
         let bound = bound.min(self.limits.spread_max).max(DELAY_BOUND_MIN);
+        // A time that is already set stays, or each poll would postpone the probe. Only the first probe of a series
+        // waits for the agent's own delay.
         let at = state.due_at().or(state.resume_at);
         let at = at.unwrap_or_else(|| now + rendezvous::own_delay(&self.agent, bound));
         state.has_unknown = missing.iter().any(|name| self.distances.is_unknown(name));

@@ -4,9 +4,9 @@
 //! [distance](super::distances) and by a [hash](super::rendezvous). An unconnected proxy that ranks above a connected
 //! one is a *better* proxy.
 //!
-//! A *move* is one dial more than the wanted number, to a better proxy. When its connection has been open for a few
-//! seconds (has *settled*), the lowest-ranked connection is [released](super::release) as surplus. A move begins when
-//! all of this is true:
+//! A *move* is one dial (attempt to connect) more than the wanted number, to a better proxy. When its connection has
+//! been open for a few seconds (has *settled*), the lowest-ranked connection is [released](super::release) as surplus.
+//! A move begins when all of this is true:
 //!
 //! - The proxy has been better for its *hold time*. That time grows with the proxy's *setbacks*: failed moves to it,
 //!   and connections to it that were lost or drained.
@@ -18,6 +18,9 @@
 //!
 //! If the advertised addresses fail and the agent has reached all its proxies through a load balancer, it *searches*:
 //! it dials the balancer until that leads to the proxy.
+//!
+//! Only *desired* proxies are ranked: the live ones of the newest generation. The *spread* is a duration, announced by
+//! the proxies, over which the agents of a fleet distribute their dials.
 //!
 //! Each poll of the [pool](super) calls [`Pool::update_moves`], and [`Pool::poll_move`] if it has no other action.
 
@@ -31,7 +34,8 @@ use crate::tracker::LeaseId;
 
 use super::{Action, DialDestination, Pool, rendezvous};
 
-/// The hold times by the number of setbacks. One setback is an ordinary restart.
+/// The hold times, indexed by the number of setbacks. One setback is an ordinary restart, and so does not extend the
+/// time.
 const HOLD_TIMES: [Duration; 4] = [
     Duration::from_secs(30),
     Duration::from_secs(30),
@@ -115,9 +119,9 @@ struct Move {
 }
 
 impl Pool {
-    /// Sets whether connections move to the agent's highest-ranked proxies; at first they do not. The driver
-    /// must then let the streams of a connection that is released as [`Surplus`](super::ReleaseReason::Surplus)
-    /// continue without a deadline, and should call [`Pool::accepts`].
+    /// Sets whether connections move to the agent's highest-ranked proxies; at first they do not. With rebalancing, the
+    /// driver must let the streams of a connection that is released as [`Surplus`](super::ReleaseReason::Surplus)
+    /// continue without a deadline, because a move must not cut a stream. It should also call [`Pool::accepts`].
     pub fn set_rebalancing(&mut self, is_on: bool) {
         if is_on || self.rebalancing.is_some() {
             self.rebalancing.get_or_insert_default().is_paused = !is_on;
@@ -145,6 +149,7 @@ impl Pool {
         }
     }
 
+    /// The progress of the current move; `None` if rebalancing was never switched on.
     fn step(&self) -> Option<&Step> {
         self.rebalancing.as_ref().map(|state| &state.step)
     }
@@ -201,7 +206,8 @@ impl Pool {
         }
     }
 
-    /// Counts a setback of a proxy, which extends its hold time.
+    /// Counts a setback of a proxy, which extends its hold time. The count starts anew for another generation, because
+    /// that is a new deployment of the proxy.
     pub(super) fn record_setback(&mut self, now: Time, proxy: &NodeName, generation: Generation) {
         let Some(Rebalancing { setbacks, .. }) = &mut self.rebalancing else {
             return;
@@ -224,6 +230,8 @@ impl Pool {
         if self.rebalancing.is_none() {
             return;
         }
+        // `claimed_desired` is the number of connected desired proxies. If it no longer exceeds the wanted number, the
+        // surplus connection was released or lost, and the move is complete.
         if self.has_moved() && self.tracker.claimed_desired() <= self.tracker.want() {
             self.replace_step(Step::Idle);
         }
@@ -239,7 +247,8 @@ impl Pool {
                 && let Some(setbacks) = state.setbacks.get_mut(&name)
                 && now < setbacks.last + SETBACK_MEMORY
             {
-                // A proxy that continues to flap is not forgotten while the agent avoids it.
+                // The proxy has restarted, or has become better again. Its setbacks are renewed, because the agent has
+                // no connection to it that could show further ones while it continues to flap.
                 setbacks.last = now;
             }
             let since = unchanged.map_or(now, |proxy| proxy.since);
@@ -250,6 +259,7 @@ impl Pool {
     /// The unconnected desired proxies that rank above one of the wanted connections, with their epochs.
     fn find_better(&self) -> Vec<(NodeName, u64)> {
         let want = self.tracker.want();
+        // Nothing moves while a connection is missing, or if the agent connects to all desired proxies anyway.
         if !self.rebalances()
             || self.tracker.claimed_desired() < want
             || self.tracker.desired().count() == want
@@ -257,6 +267,7 @@ impl Pool {
             return Vec::new();
         }
 
+        // Walks down the ranking to the last of the wanted connections. Each unconnected proxy before it is better.
         let mut connected = 0;
         self.desired_by_rank()
             .into_iter()
@@ -300,6 +311,7 @@ impl Pool {
         let last = setbacks.map_or(Time::ZERO, |setbacks| setbacks.last);
         let held_until = better.since.max(last) + *HOLD_TIMES.get(count).unwrap_or(&HOLD_TIME_MAX);
 
+        // The move waits for the later of the hold time and a stable view, but for the view only up to a limit.
         let stable_at = self.view_changed + self.limits.stable;
         let delay = rendezvous::own_delay(&self.agent, self.spread.max(DELAY_BOUND_MIN));
         Some(stable_at.clamp(held_until, held_until + STABLE_WAIT_MAX) + delay)
@@ -329,6 +341,7 @@ impl Pool {
             return None;
         }
 
+        // The step is `Idle` from here on, so a search ends if one of the following `?` returns.
         let (destination, next) = match self.replace_step(Step::Idle)? {
             Step::Waiting(_, earlier) => self.search(now, earlier.search_dials)?,
             Step::Idle | Step::Dialling(..) | Step::Settling => self.begin_move(now)?,
@@ -339,6 +352,9 @@ impl Pool {
     }
 
     /// Whether the pool has exactly the wanted connections, and nothing else is changing them.
+    ///
+    /// No wait or dial may be in progress, all connections in use must be settled and not draining, and fewer than
+    /// [`RELEASED_MAX`] released ones may still be open.
     pub(super) fn is_at_rest(&self, now: Time) -> bool {
         now >= self.paced_until
             && self.dials.is_empty()
@@ -380,7 +396,8 @@ impl Pool {
         Some((destination, Move { to, search_dials }))
     }
 
-    /// The next of the remaining `dials` of a search.
+    /// The next of the remaining `dials` of a search, which accepts any proxy to which a move is due. `None` if no
+    /// dial, no configured address or no such proxy is left.
     fn search(&self, now: Time, dials: usize) -> Option<(DialDestination, Move)> {
         let address = self.addresses.get(self.next_address)?.clone();
         let next = Move {

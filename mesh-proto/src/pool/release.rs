@@ -20,14 +20,14 @@ labels! {
     /// Why a connection is released: the proxy is notified, and the connection closed after its last stream.
     #[derive(Debug, Clone, Copy, PartialEq, Eq)]
     pub enum ReleaseReason {
-        /// The agent has a connection to a newer start of the same proxy.
+        /// The agent has a connection to a newer start of the same proxy, so this one is dead.
         Stale = "stale",
         /// Its proxy is draining and has been replaced.
         Drained = "drained",
         /// A newer generation has replaced its proxy's.
         OldGeneration = "old_generation",
         /// There are more connections than wanted, and this is the slowest, or the lowest-ranked one of a pool that
-        /// rebalances.
+        /// rebalances. Or it was replaced while it did not answer, and answers again.
         Surplus = "surplus",
     }
 }
@@ -40,6 +40,8 @@ impl Pool {
         connection.released = true;
 
         if matches!(why, ReleaseReason::Stale | ReleaseReason::Drained) {
+            // The proxy has restarted or is about to stop. A *setback* makes a pool that rebalances wait longer before
+            // it moves a connection to a proxy that does so repeatedly.
             let reached = connection.reached.clone();
             self.record_setback(now, &reached.proxy, reached.generation);
         }
@@ -48,7 +50,9 @@ impl Pool {
         // the pool dials it again.
         self.tracker.release(lease);
         if why == ReleaseReason::Surplus && !self.has_moved() {
-            // Close them one by one: the remaining ones may become necessary meanwhile.
+            // Surplus connections are closed one by one, because the remaining ones may become necessary meanwhile.
+            // This restarts the wait in `find_surplus`. A move has opened just one extra connection, so its release
+            // needs no such wait.
             self.view_changed = now;
         }
         Some(Action::LetGo { lease, why })
@@ -64,6 +68,8 @@ impl Pool {
 
     /// Whether a new connection is unnecessary: its proxy is not a desired one, and there are enough other
     /// connections to proxies that are not draining.
+    ///
+    /// [`Pool::connected`] rejects such a connection at once, so it is never released.
     pub(super) fn is_superfluous(&self, lease: LeaseId) -> bool {
         let others = self
             .in_use()
@@ -77,12 +83,13 @@ impl Pool {
     }
 
     /// Finds a connection that has lost its claim: to a newer start of its proxy, or to another connection while it was
-    /// silent.
+    /// [silent](crate::silence).
     fn find_stale(&self) -> Option<(LeaseId, ReleaseReason)> {
         self.in_use()
             .find(|(lease, _)| self.tracker.claimed_by(*lease).is_none())
             .map(|(lease, connection)| {
                 if connection.is_replaced {
+                    // It was silent, but works again. As surplus, it may keep its streams without a deadline.
                     (lease, ReleaseReason::Surplus)
                 } else {
                     (lease, ReleaseReason::Stale)
@@ -90,8 +97,8 @@ impl Pool {
             })
     }
 
-    /// Finds a connection to a draining proxy that is no longer needed. Desired proxies can replace it, or proxies of
-    /// older generations while those [may stand in](Self::allows_stand_ins).
+    /// Finds a connection to a draining proxy that is no longer needed. Desired proxies can replace it. Proxies of
+    /// older generations can too, [while a desired one cannot be reached](Self::allows_stand_ins).
     fn find_drained(&self) -> Option<(LeaseId, ReleaseReason)> {
         let (lease, _) = self.in_use().find(|(_, connection)| connection.draining)?;
         let has_stand_ins = || {
@@ -133,6 +140,8 @@ impl Pool {
             .in_use()
             .filter(|(_, connection)| desired.contains(connection.reached.proxy.as_str()));
         let surplus = if self.rebalances() || self.has_moved() {
+            // The lowest-ranked proxy has the highest place. All connections must be settled, so that a new one has
+            // shown that it works before an old one is given up.
             let ranked = self.desired_by_rank();
             let place = |proxy: &NodeName| ranked.iter().position(|name| *name == proxy);
             connections

@@ -16,10 +16,12 @@ use crate::rng::mix;
 #[must_use]
 pub fn rank(agent: &NodeName, proxy: &NodeName) -> u64 {
     let proxy = proxy.as_str().bytes();
+    // The zero byte separates the names, so that "ab" with "c" differs from "a" with "bc".
     hash(agent.as_str().bytes().chain([0]).chain(proxy))
 }
 
-/// The rank of `agent` for the client of a sticky ingress or site, higher first. It is the same on all proxies.
+/// The rank of `agent` for a client, higher first. It is the same on all proxies. A proxy uses it for a *sticky*
+/// ingress or site, which sends all connections from one client address to the same agent.
 #[must_use]
 pub fn sticky_score(client: IpAddr, agent: &NodeName) -> u64 {
     let client = match client {
@@ -37,9 +39,10 @@ pub(super) fn first(agent: &NodeName, count: usize) -> usize {
     usize::try_from(hash(agent.as_str().bytes()) % count).unwrap_or_default()
 }
 
-/// The delay of `agent`, from zero to `bound`, when all agents learn at the same time that `proxy` has started
-/// with `epoch`. Delays are uniform over the agents and independent of [`rank`].
+/// The delay of `agent`, from zero to `bound`, when all agents learn at the same time that `proxy` has started with
+/// `epoch`, the number of that start. Delays are uniform over the agents and independent of [`rank`].
 pub(super) fn delay(agent: &NodeName, proxy: &NodeName, epoch: u64, bound: Duration) -> Duration {
+    // `mix` scrambles the bits, but maps 0 to 0. The constant, the increment of SplitMix64, avoids that for epoch 0.
     let hash = mix(rank(agent, proxy) ^ mix(epoch.wrapping_add(0x9e37_79b9_7f4a_7c15)));
     part_of(bound, hash)
 }
@@ -47,6 +50,7 @@ pub(super) fn delay(agent: &NodeName, proxy: &NodeName, epoch: u64, bound: Durat
 /// The delay of `agent`, from zero to `bound`, before it moves connections or probes a proxy. It is always the same
 /// fraction of the bound.
 pub(super) fn own_delay(agent: &NodeName, bound: Duration) -> Duration {
+    // The extra byte makes this hash independent of the one in `first`.
     part_of(bound, hash(agent.as_str().bytes().chain([1])))
 }
 

@@ -4,7 +4,8 @@
 //! connection as though it were lost, and takes it back if it answers again.
 //!
 //! A failed proxy silences all its agents at once. Each therefore waits for a random part of the *spread*, the time
-//! over which the proxies want a fleet's dials to arrive. [The pool](super) defines the other terms.
+//! over which the proxies want a fleet's *dials*, its attempts to connect, to arrive. A *lease* identifies a dial or a
+//! connection, and a connection *claims* its proxy while it counts as the one connection to that proxy.
 
 use std::time::Duration;
 
@@ -13,8 +14,8 @@ use crate::name::NodeName;
 use crate::time::Time;
 use crate::tracker::LeaseId;
 
-/// The longest time for which all agents stop dialling after their proxy has restarted. The rate of reconnects is
-/// counted over this time.
+/// The longest time for which all agents stop dialling after their proxy has restarted. A proxy's rate of reconnects is
+/// counted over this time, so a longer pause would not lower it.
 const RETURN_PAUSE_MAX: Duration = Duration::from_secs(1);
 
 impl Pool {
@@ -31,11 +32,14 @@ impl Pool {
         self.tracker.release(lease);
 
         if !connection.settled {
-            // Each new connection may fall silent, so the waits must grow.
+            // The connection has lasted only a few seconds. Each new one may fall silent as quickly, so this counts as
+            // a failure, and the waits grow.
             self.connection_lost(now, &connection, jitter);
         } else if self.in_use().next().is_none() {
+            // No connection is left. Unlike `pace`, this replaces a wait that is running, which may be longer.
             self.paced_until = now + jitter.up_to(self.spread);
         } else if self.tracker.want() < self.tracker.desired().count() {
+            // There are more proxies than wanted connections, so another proxy can replace this one.
             self.pace(now, jitter.up_to(self.spread));
         } else {
             // No other proxy can replace this one. Dials to it retransmit their packets, and would arrive together
@@ -53,7 +57,8 @@ impl Pool {
             let proxy = connection.reached.proxy.as_str();
             connection.is_replaced = !self.tracker.reclaim(lease, proxy);
             self.connections.insert(lease, connection);
-            // This delays the release of the connection that has replaced it, because the path may fail again.
+            // Surplus connections are released only some time after `view_changed`. A connection to another proxy that
+            // has replaced this one therefore stays for now, in case the path fails again.
             self.view_changed = now;
             self.assert_invariants();
         }
@@ -79,12 +84,15 @@ impl Pool {
             // The proxy has refused dials during its drain. Those failures say nothing about its new start.
             self.configured_failures.reset();
         }
-        // Keep the dials if there is a deadline: that of waiting streams, or that of a draining proxy.
+        // Starting anew costs time, so the dials are kept if there is a deadline: that of streams that wait for a
+        // connection (`is_urgent`), or that of a draining proxy.
         if (self.is_urgent && has_no_connection) || self.in_use().any(|(_, other)| other.draining) {
             return Vec::new();
         }
 
         let proxy = &connection.reached.proxy;
+        // These are the dials that may reach the proxy: those directed to it, and those to a configured address
+        // (`None`). A *move*, the extra dial with which the pool rebalances, is left alone.
         let abandoned: Vec<LeaseId> = self
             .dials
             .iter()

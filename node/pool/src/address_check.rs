@@ -5,7 +5,7 @@
 //! that out earlier, and to report it as a problem.
 //!
 //! Ordinary connections usually suffice: a proxy that has answered at a configured address is *evidence* that the
-//! config works. The agent dials for this check only when no evidence is left, which happens when
+//! config works. The agent connects for this check only when no evidence is left, which happens when
 //!
 //! - those proxies have left the cluster, or are down;
 //! - a reload has removed an address or an authority, or has changed the transport settings;
@@ -58,6 +58,8 @@ impl AddressEvidence {
             .proxies
             .iter()
             .any(|address| remote.comes_from(address));
+        // A remembered address is that of an earlier connection. A stale one is from an earlier DNS lookup, because the
+        // latest has failed. A new process would have neither.
         if remote.is_remembered() || (is_configured && context.transports.is_stale(remote)) {
             self.proxies.lock().clear();
         } else if is_configured {
@@ -104,14 +106,16 @@ pub async fn run(context: Arc<PoolContext>, mut config: Arc<AgentSpec>) {
         }
         drop(before);
 
-        // Before the first connection, the pool itself dials the configured addresses and reports their failure.
+        // Before the first connection, the pool itself dials the configured addresses and reports their failure. The
+        // version counts notifications, and the first one is for that connection.
         let has_connected = evidence.changes.version() > 0;
         let is_failing = context.problems.kinds().contains(PROBLEM);
         if !evidence.proxies.lock().is_empty() {
             check = None;
             context.problems.set_described(PROBLEM, None);
         } else if has_connected && (check.is_none() || is_reload || is_failing) {
-            // A reload or a new connection may have ended a failure, so the check starts again, without a grace period.
+            // Evidence that was merely lost may return when its proxy has restarted, so the check waits. After a
+            // reload, or an event while the check fails, the result may differ now, so it starts again at once.
             let grace = if is_reload || is_failing {
                 Duration::ZERO
             } else {
@@ -151,7 +155,7 @@ async fn check_until_reached(context: &PoolContext, grace: Duration) -> NodeName
     tokio::time::sleep(grace).await;
     let mut wait = RETRY_MIN;
     loop {
-        // Without a connection, the pool dials these addresses and reports the failure.
+        // The check waits for a connection. Without one, the pool itself dials these addresses and reports the failure.
         let _ = context
             .connections
             .count()
@@ -164,6 +168,8 @@ async fn check_until_reached(context: &PoolContext, grace: Duration) -> NodeName
             .random_range(Duration::ZERO..=context.state.spread());
         tokio::time::sleep(jitter).await;
 
+        // `Tested` addresses are resolved without the results of earlier lookups. `measure` makes a short connection to
+        // any proxy, which does not register the agent.
         let configured = |address: &String| (address.clone(), AddressUse::Tested);
         let addresses: Vec<_> = context.config().proxies.iter().map(configured).collect();
         let error = match Box::pin(connect::measure(context, None, &addresses)).await {

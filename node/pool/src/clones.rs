@@ -1,7 +1,8 @@
 //! What proxies report about *clones*: other processes that are connected with this agent's identity.
 //!
-//! A clone may receive the dials that are meant for this agent. Only the proxies can notice one, and they report it in
-//! their `Members` frames. Each connection keeps the last report, which the agent shows as a problem in its status.
+//! A clone may receive the streams that are meant for this agent. Only the proxies can notice one, and they report it
+//! in the `Members` frames on their control streams. Each connection keeps the last report, which the agent shows as a
+//! problem in its status.
 
 use std::net::SocketAddr;
 

@@ -1,7 +1,8 @@
 //! One attempt to connect to a proxy: resolves addresses, dials them, and exchanges hellos.
 //!
 //! The pool calls [`connect()`] for a connection that registers the agent, and [`measure`] for a *probe*, which only
-//! measures the round trip and closes again. Both take these steps:
+//! measures the round trip and closes again. The agent may also be a *tunnel*: a proxy that connects to another cluster
+//! as if it were an agent there. Both functions take these steps:
 //!
 //! 1. All names are resolved in parallel (`connect/addresses.rs`).
 //! 2. The handshakes with the resulting addresses race ([`mesh_link::connect::race_then_greet`]).
@@ -65,7 +66,8 @@ pub(super) struct FailedAttempt {
     /// A text that is equal for all attempts with the same cause, by which repeated warnings are recognized. `message`
     /// is unfit for that, because it may contain the current time if a certificate has expired.
     pub(super) cause: String,
-    /// Set if a proxy has answered that the attempt does not accept: the `host:port` at which it has answered.
+    /// If a proxy has answered, but the attempt does not accept it: the `host:port` at which it has answered. That may
+    /// be a load balancer, which the caller can dial again.
     pub(super) unwanted_at: Option<String>,
     /// Whether the address is not configured, but remembered from an earlier connection. Its failure must not hide
     /// that of a configured address.
@@ -160,6 +162,7 @@ async fn greet_if_accepted(
 ) -> Result<NewProxyConnection, FailedAttempt> {
     match identity::identity(&pending.dialled.connection) {
         Ok(reached) if !accepts(&reached.name) => Err(pending.decline(&reached.name).await),
+        // If the certificate has no valid identity, `greet` fails with that error.
         Ok(_) | Err(_) => pending.greet(context, owner, credentials).await,
     }
 }
@@ -244,8 +247,9 @@ async fn attempt<'a, T, F: Future<Output = Result<T, FailedAttempt>>>(
         )
     };
 
-    // Of several failures, prefer one whose address is not a remembered one, and then one at which an unwanted proxy
-    // has answered.
+    // Of several failures, prefer one whose address is not a remembered one, because the operator can correct only the
+    // config. Then prefer one at which an unwanted proxy has answered, because that address works. There is no failure
+    // at all if there was no address.
     let no_address =
         || FailedAttempt::new(ConnectErrorKind::Failed, "it advertises no address".into());
     connect::race_then_greet(names, handshake, finish)
@@ -276,6 +280,7 @@ impl<'a> PendingProxyConnection<'a> {
         connector: Connector<'a>,
         until: Instant,
     ) -> Result<Self, FailedAttempt> {
+        // Earlier addresses may have used up the time of the whole attempt.
         if Instant::now() >= until {
             return Err(FailedAttempt::at(&connector, &connector.timed_out()));
         }
@@ -292,7 +297,7 @@ impl<'a> PendingProxyConnection<'a> {
             })?;
 
         // The proxy may have a newer certificate than on the connections that are already open to it. If that
-        // certificate is denied, those connections must end too.
+        // certificate is denied, those connections must end too, so each records it, and checks the deny list again.
         if let Ok(proxy) = identity::identity(&dialled.connection) {
             for earlier in context.connections.of(&proxy.name) {
                 earlier.quic.record_successor(&dialled.connection);
@@ -366,6 +371,8 @@ impl<'a> PendingProxyConnection<'a> {
 
         let failed = match (exchanged, connection.close_reason()) {
             (Ok(Ok((control, hello))), _) => {
+                // An agent records the address, as a fallback for later attempts, and as evidence of whether its
+                // configured addresses work. A tunnel needs neither.
                 if context.foreign.is_none() {
                     context.remembered.connected(remote);
                     context
@@ -382,6 +389,7 @@ impl<'a> PendingProxyConnection<'a> {
                     services,
                 });
             }
+            // The exchange has failed because the connection was closed. The reason of the close explains more.
             (Ok(Err(_)), Some(reason)) => {
                 // If another process has the name, the proxy refuses the hello and closes the connection. The close
                 // can arrive first.
@@ -390,6 +398,7 @@ impl<'a> PendingProxyConnection<'a> {
                 }
                 FailedAttempt::closed(&self.connector, reason)
             }
+            // The connection is open, but the proxy has refused the agent, or has violated the protocol.
             (Ok(Err(error)), None) => {
                 if let ConnectError::Protocol(why) = &error {
                     connection.close(CloseCode::ProtocolError.code().into(), why.as_bytes());
@@ -408,7 +417,8 @@ impl<'a> PendingProxyConnection<'a> {
             }
         };
 
-        // A firewall may have let the handshake pass, and dropped the later packets. That is evidence against UDP.
+        // A firewall may have let the handshake pass, and dropped the later packets. That is evidence against UDP,
+        // which the choice between UDP and WebSocket takes into account.
         if failed.kind == ConnectErrorKind::Timeout {
             context.transports.stalled(connection);
         }
@@ -428,6 +438,7 @@ async fn exchange_hellos(
     let answered = FrameStream::request(connection, &hello).await;
     let (mut control, answer) = answered.map_err(ConnectError::protocol)?;
     if let Answer::Refused(refused) = answer {
+        // In answer to a hello, this reason means that another process has the agent's name.
         if refused.reason == Reason::NotAllowed {
             owner.on_name_in_use();
         }
@@ -445,6 +456,7 @@ async fn exchange_hellos(
             hello.name, hello.cluster
         )));
     }
+    // Before the hello, only a few unknown frames are tolerated. From now on, a newer proxy may send any number.
     control.reader.skip_without_limit();
     Ok((control, hello))
 }

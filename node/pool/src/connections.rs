@@ -3,6 +3,9 @@
 //! Each connection is served by its own task (`proxy_connection.rs`), which adds a [`ProxyConnectionHandle`] to the
 //! list after the proxy's hello, and removes it at the end. Other tasks read the list: the [dialer](crate::dialer)
 //! chooses a connection from it, and the admin API reports it.
+//!
+//! In this file, a *dial* is a request for a stream to a target, and not an attempt to connect to a proxy. Proxies send
+//! dials to the agent, and the agent's *own* dials go in the other direction.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -76,12 +79,14 @@ impl ProxyConnections {
         connection
     }
 
+    /// Removes a connection that has ended from the list and from the count.
     pub(super) fn remove(&self, connection: &Arc<ProxyConnectionHandle>) {
         self.lock().by_proxy.remove(&connection.proxy, connection);
         self.stop_counting(connection);
     }
 
-    /// Removes a connection from [`Self::count`], because it was replaced or has ended. Further calls have no effect.
+    /// Removes a connection from [`Self::count`], because it was replaced, is surplus, or has ended. Further calls have
+    /// no effect.
     pub(super) fn stop_counting(&self, connection: &ProxyConnectionHandle) {
         if connection.is_counted.swap(false, Ordering::Relaxed) {
             self.count.send_modify(|count| {
@@ -149,7 +154,7 @@ pub struct ProxyConnectionHandle {
     /// resumable stream that currently uses this connection. The connection's task closes that tracker when the agent
     /// leaves the proxy, and then waits for the tokens.
     pub quic: TrackedConnection,
-    /// Cancelled when the agent has sent `Leaving`.
+    /// Cancelled when the agent has sent `Leaving`, the frame that begins the orderly end of the connection.
     pub leaving: CancellationToken,
     /// See [`Self::idle_end`].
     idle_end: Mutex<CancellationToken>,
@@ -161,8 +166,8 @@ pub struct ProxyConnectionHandle {
     timed_out: AtomicBool,
     /// Whether [`ProxyConnections::count`] includes this connection.
     is_counted: AtomicBool,
-    /// Whether the connection has carried a resumable stream. If so, its proxy is recent enough to know the close code
-    /// [`EXITED`](mesh_proto::close::EXITED).
+    /// Whether the connection has carried a resumable stream, one that can continue on another connection. If so, its
+    /// proxy is recent enough to know the close code [`EXITED`](mesh_proto::close::EXITED).
     pub has_resumable: AtomicBool,
     /// The proxy's last report about other processes with this agent's identity.
     pub clones: CloneReport,
@@ -186,12 +191,13 @@ impl ProxyConnectionHandle {
     /// accepts no more dials on this connection.
     pub fn close_idle_streams(&self) {
         let mut current = self.idle_end.lock();
+        // A cancelled token was left in place by `set_leaving`, and must stay. Otherwise `take` installs a new one.
         if !current.is_cancelled() {
             std::mem::take(&mut *current).cancel();
         }
     }
 
-    /// Records that the agent has sent `Leaving`.
+    /// Records that the agent has sent `Leaving`, and closes idle streams, so that they do not delay the end.
     pub(super) fn set_leaving(&self, leave: Leave) {
         self.leaving.cancel();
         if leave.accepts_dials {
@@ -216,7 +222,7 @@ impl ProxyConnectionHandle {
         self.timed_out.store(timed_out, Ordering::Relaxed);
     }
 
-    /// Marks the proxy as about to leave.
+    /// Records that the proxy has announced that it is about to stop.
     pub(super) fn set_draining(&self) {
         self.draining.store(true, Ordering::Relaxed);
     }

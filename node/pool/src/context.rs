@@ -1,7 +1,8 @@
 //! The state that the tasks of a pool share.
 //!
-//! An agent or a tunnel creates one [`PoolContext`] from [`PoolParts`] and its config, and passes it to [`crate::run`].
-//! It keeps a reference, through which it changes the config, reads the pool's state, and stops the pool.
+//! An agent, or a *tunnel* (a proxy's connections to another cluster), creates one [`PoolContext`] from [`PoolParts`]
+//! and its config, and passes it to [`crate::run`]. The creator keeps a reference, through which it changes the config,
+//! reads the pool's state, and stops the pool.
 
 use std::sync::Arc;
 
@@ -42,13 +43,13 @@ pub struct PoolParts {
     pub node_metrics: NodeMetrics,
     /// For tunnels, these metrics are not registered, because several pools would write the same series.
     pub metrics: AgentMetrics,
-    /// The node's memory budget for stalled streams.
+    /// The node's memory budget for stalled streams, whose readers do not take their data.
     pub budget: Arc<StallBudget>,
     /// The runtimes over which the connections are distributed.
     pub shards: Vec<Handle>,
 }
 
-/// The state of the pool of an agent, or of a tunnel (a proxy's connections to another cluster).
+/// The state of the pool of an agent or of a tunnel. The fields that come from [`PoolParts`] are described there.
 ///
 /// To stop the pool in order, set [`Self::leaving`], wait for [`crate::run`] until the deadline, and then cancel
 /// [`Self::cut`]. A pool that has stopped does not start again.
@@ -60,9 +61,9 @@ pub struct PoolContext {
     pub name: NodeName,
     /// The cluster of the proxies.
     pub cluster: Cluster,
-    /// Set if this is the pool of a tunnel.
+    /// The other cluster, if this is the pool of a tunnel.
     pub(super) foreign: Option<Arc<ForeignCluster>>,
-    /// The state machine that decides which proxies to dial.
+    /// The state machine that decides which proxies to connect to.
     pub state: Arc<PoolState>,
     /// The open connections.
     pub connections: ProxyConnections,
@@ -81,7 +82,8 @@ pub struct PoolContext {
     pub node_metrics: NodeMetrics,
     pub metrics: AgentMetrics,
     pub budget: Arc<StallBudget>,
-    /// Set when the agent starts to leave its proxies, and again when it stops accepting dials.
+    /// Set when the agent starts to leave its proxies, and again when it stops accepting *dials*, the proxies' requests
+    /// for streams to its targets.
     pub leaving: watch::Sender<Option<Leave>>,
     /// Counts the agent's work in progress, for which a shutdown waits.
     pub gate: DrainGate,

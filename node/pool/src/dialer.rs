@@ -1,9 +1,10 @@
 //! Dials from this agent to targets of other agents, through one of its proxies.
 //!
-//! Most dials arrive at an agent. A [`Dialer`] makes them in the other direction, for an embedding application and for
-//! the renewal of the agent's certificate. It tries the agent's [connections](crate::connections), the best first, and
-//! makes each attempt with [`mesh_link::dial`]. It continues with the next connection if the proxy is draining or
-//! overloaded, or if the connection is lost or falls silent before the answer.
+//! Here, a *dial* is a request for a stream to a target, and not an attempt to connect to a proxy. Most dials arrive at
+//! an agent. A [`Dialer`] makes them in the other direction, for an embedding application and for the renewal of the
+//! agent's certificate. It tries the agent's [connections](crate::connections), the best first, and makes each attempt
+//! with [`mesh_link::dial`]. It continues with the next connection if the proxy is draining or overloaded, or if the
+//! connection is lost or falls *silent* (stops acknowledging packets) before the answer.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -148,7 +149,8 @@ impl Dialer {
                 .diagnosis(format_args!("the proxy {proxy}"), self.deadline)
                 .to_string();
             last_failure = Some((reason, message));
-            // A lost dial can be repeated, because no payload is sent before the answer.
+            // A draining or overloaded proxy has attempted nothing. A lost dial can be repeated too, because no payload
+            // is sent before the answer.
             let may_retry = reason.may_try_elsewhere() || reason == Reason::Lost;
             tracing::trace!(target: "node::agent::pool", agent = %self.agent, %proxy, %reason, may_retry, "a dial of this agent failed on one connection");
             if !may_retry || Instant::now() >= until {
@@ -174,7 +176,7 @@ impl Dialer {
         connections.find(|next| !tried.iter().any(|other| Arc::ptr_eq(next, other)))
     }
 
-    /// Dials through one proxy.
+    /// Dials through one proxy. `tried` includes `connection`, and shows which connections remain as alternatives.
     async fn attempt(
         &self,
         connection: &ProxyConnectionHandle,
@@ -184,6 +186,7 @@ impl Dialer {
     ) -> Result<TunnelStream, DialFailure> {
         let context = &self.context;
         let quic = &connection.quic;
+        // This stays empty: the agent sends no payload ahead of the answer.
         let mut early = EarlyBytes::default();
         let pending = PendingDial::open(quic, until, &context.node_metrics, &mut early).await?;
 
@@ -193,6 +196,7 @@ impl Dialer {
             target: target.clone(),
             agent: self.agent.clone(),
             principal: Principal::Agent(context.name.clone()),
+            // The proxy ignores this for the dial of an agent, and searches its whole cluster.
             hops_left: 0,
             deadline_ms: whole_ms(remaining),
             trace: None,
@@ -209,6 +213,7 @@ impl Dialer {
                 {
                     return;
                 }
+                // There is no alternative yet, so the attempt continues, and the list is checked again soon.
                 tokio::time::sleep(LOOK_INTERVAL).await;
             }
         };
@@ -216,6 +221,7 @@ impl Dialer {
         let result = pending
             .request(dial, until, superseded, &context.budget)
             .await;
+        // After a timeout, later dials prefer the other connections.
         connection.set_timed_out(matches!(result, Err(DialFailure::Timeout)));
         result
     }

@@ -6,9 +6,9 @@
 //!
 //! | failure of one address and kind | is a warning |
 //! |---|---|
-//! | the first | always |
+//! | the first | always, unless [`FAILING_MAX`] others are tracked |
 //! | with another cause than before | within the limit of [`CHANGES_MAX`] |
-//! | a repetition | after both [`REPEAT_WARNING`] failures and [`REPEAT_AFTER`] |
+//! | a repetition | after both [`REPEAT_FAILURES`] failures and [`REPEAT_AFTER`] |
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,8 +17,8 @@ use mesh_io::throttle::Throttle;
 use mesh_proto::pool::Ignored;
 use tokio::time::Instant;
 
-/// The number of failures after which the warning is repeated.
-const REPEAT_WARNING: u64 = 20;
+/// The least number of failures between repeated warnings.
+const REPEAT_FAILURES: u64 = 20;
 
 /// The least time between repeated warnings.
 const REPEAT_AFTER: Duration = Duration::from_secs(300);
@@ -50,7 +50,7 @@ pub(super) enum FailureKind {
 pub(super) enum LogDecision {
     /// As a warning.
     Warn,
-    /// At level debug, because a warning was logged before.
+    /// At level debug, because a warning was logged before: about this failure, or that there are too many to track.
     Repeated,
     /// As a warning that there are too many failures to track.
     TooMany,
@@ -101,7 +101,7 @@ impl Failures {
         debug_assert!(self.failing.len() < FAILING_MAX || self.failing.contains_key(&key));
         let failing = self.failing.entry(key).or_insert_with(|| Failing {
             throttle: Throttle::every(REPEAT_AFTER)
-                .occurrences_min(REPEAT_WARNING)
+                .occurrences_min(REPEAT_FAILURES)
                 .changes_max(CHANGES_MAX),
             failed_at: now,
         });
@@ -112,14 +112,16 @@ impl Failures {
         }
     }
 
-    /// Removes the failures of `address` after a connection has worked for a while.
+    /// Removes the failures to connect and the lost connections of `address`, after a connection has worked for a
+    /// while. The other two kinds remain, because they also occur while a connection works.
     pub(super) fn worked(&mut self, address: &str) {
         for kind in [FailureKind::Connect, FailureKind::Disconnect] {
             self.failing.remove(&(address.to_owned(), kind));
         }
     }
 
-    /// Returns an example of a failed connection, with its cause.
+    /// Returns one failed attempt or lost connection, with its cause. The agent's status shows it as the reason why
+    /// connections are missing. It is the last one in the order of the addresses, which need not be the latest.
     pub(super) fn example(&self) -> Option<String> {
         let is_connecting = |kind| matches!(kind, FailureKind::Connect | FailureKind::Disconnect);
         let mut failing = self.failing.iter().rev();

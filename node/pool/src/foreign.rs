@@ -1,4 +1,5 @@
-//! The cluster that a tunnel's pool connects to, and the handler of the dials that arrive from there.
+//! The cluster that a tunnel's pool connects to, and the handler of the *dials* that arrive from there: the requests
+//! for streams to targets.
 //!
 //! With a *tunnel*, a proxy connects to the proxies of another, *foreign* cluster as if it were an agent there. The
 //! proxy passes a [`ForeignCluster`] to [`TunnelPool::start`](crate::tunnel::TunnelPool::start), and implements
@@ -29,7 +30,8 @@ pub struct ForeignCluster {
 
 /// Serves the streams that proxies of another cluster open.
 pub trait StreamHandler: fmt::Debug + Send + Sync {
-    /// Serves a stream that `proxy` opened until it ends. Refuses the stream if the connection is `leaving`.
+    /// Returns the task that serves a stream that `proxy` has opened. The task must refuse the stream if `leaving` is
+    /// set, which means that this side has begun to close the connection.
     fn serve(
         &self,
         proxy: &NodeName,
@@ -40,7 +42,7 @@ pub trait StreamHandler: fmt::Debug + Send + Sync {
 }
 
 impl ForeignCluster {
-    /// Returns the authority of the cluster's proxies, or `None` if the cluster is not trusted.
+    /// Returns the certificate authority of the cluster's proxies, or `None` if the cluster is not trusted.
     pub(crate) fn authority(&self) -> Option<ForeignAuthority> {
         self.trust.authority(&self.cluster)
     }

@@ -3,10 +3,9 @@
 //! [`Pool`] is a pure state machine. [`PoolState`] puts it behind a lock, and supplies its time and randomness. The
 //! *driver*, [`crate::run`], polls it for actions.
 //!
-//! A *lease* is the state machine's permission for one attempt to connect, and then identifies the connection.
-//! [`mesh_proto::pool`] defines this term, and also *view*, *spread* and *settled*. A lease that is never returned
-//! would count as a dial or a connection forever. So the task of a connection holds it as a [`Lease`], reports all
-//! events through that guard, and returns the lease by dropping it.
+//! A *lease* is the state machine's permission for one attempt to connect, which it calls a *dial*, and then identifies
+//! the connection. A lease that is never returned would count as a dial or a connection forever. So the task of a
+//! connection holds it as a [`Lease`], reports all events through that guard, and returns the lease by dropping it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -126,7 +125,8 @@ impl PoolState {
         self.step(|pool, _, _| pool.configure(addresses, connection_count));
     }
 
-    /// Sets whether streams wait for a connection, and would end without one: see [`Pool::set_urgent`].
+    /// Sets whether streams wait for a connection, and would end without one: see [`Pool::set_urgent`]. This affects
+    /// only later waits, so the driver is not woken.
     pub(super) fn set_urgent(&self, is_urgent: bool) {
         self.lock().pool.set_urgent(is_urgent);
     }
@@ -156,7 +156,8 @@ impl PoolState {
         )
     }
 
-    /// Reports the end of a probe of `proxy`, with the proxy that has answered and its round trips, if any has.
+    /// Reports the end of a *probe* of `proxy`, a short connection that measures the round trip. `result` has the proxy
+    /// that has answered, if any, and its round trips.
     pub(super) fn probed(&self, proxy: &NodeName, result: Option<(NodeName, RoundTrips)>) {
         self.step(|pool, now, _| pool.probed(now, proxy, result));
     }
@@ -229,12 +230,12 @@ impl PoolState {
         }
     }
 
-    /// Returns the full text of the last failure.
+    /// Returns the full text of the last failed attempt or lost connection, even if the pool has recovered since.
     pub(super) fn last_failure(&self) -> Option<String> {
         self.lock().last_failure.clone()
     }
 
-    /// Returns one of the current failures.
+    /// Returns one of the recent failures that no working connection has cleared yet, for the agent's status.
     pub fn current_failure(&self) -> Option<String> {
         self.lock().failures.example()
     }
@@ -251,7 +252,8 @@ impl PoolState {
         self.should_warn(address, kind, cause)
     }
 
-    /// Resets the failures of `proxy`, dialled as `address`, after a connection was open for a while.
+    /// Resets the failures of `proxy`, dialled as `address`, after a connection was open for a while, so that the next
+    /// one is a warning again. This affects only the log, and not the state machine.
     pub(super) fn mark_settled(&self, address: &str, proxy: &NodeName) {
         let mut inner = self.lock();
         inner.failures.worked(address);
@@ -316,7 +318,7 @@ impl Lease {
         let id = self.id;
         let verdict = self.state.step(|pool, now, draw| {
             let verdict = pool.connected(now, id, reached, draw);
-            // Until the proxy sends its view of the members, the view contains only itself.
+            // The hello is applied as a list with one member, because the proxy's full list arrives later.
             if verdict == Verdict::Keep {
                 pool.members(now, Some(id), vec![member_from_hello(hello)]);
             }
@@ -407,6 +409,7 @@ impl Lease {
         let state = &self.state;
         for dial in state.step(|pool, now, draw| pool.reset_by_proxy(now, self.id, draw)) {
             tracing::trace!(target: LOG_TARGET, lease = dial.get(), reset_lease = self.id.get(), "abandoning an attempt, because a proxy has restarted");
+            // An attempt ends on any release, so the reason does not matter.
             state.release(dial, ReleaseReason::Surplus);
         }
     }

@@ -1,14 +1,14 @@
 //! How an agent leaves a proxy: the content of its `Leaving` frames.
 //!
-//! If a stopping agent refused dials at once, they would fail while no other process of its name is connected. It
-//! therefore leaves in two steps: first it still accepts dials, and then it refuses them. It sets
-//! [`PoolContext::leaving`](crate::PoolContext::leaving) for each step, and the task of each connection sends the
-//! frame.
+//! A *dial* is a proxy's request for a stream to one of the agent's targets. If a stopping agent refused dials at once,
+//! they would fail while no other process of its name is connected. It therefore leaves in two steps: first it still
+//! accepts dials, and then it refuses them. It sets [`PoolContext::leaving`](crate::PoolContext::leaving) for each
+//! step, and the task of each connection sends the frame.
 //!
 //! | occasion | accepts dials | deadline for open streams |
 //! |---|---|---|
 //! | the first step of a shutdown | yes | the drain deadline |
-//! | the second step, or a tunnel that stops | no | the drain deadline |
+//! | the second step, or the end of a proxy's tunnel to another cluster | no | the drain deadline |
 //! | the pool releases the connection to a draining or outdated proxy | no | the drain deadline |
 //! | the connection was replaced, or is surplus | no | none |
 
@@ -35,7 +35,7 @@ impl Leave {
         accepts_dials: false,
     };
 
-    /// Leaves without accepting further dials.
+    /// Leaves without accepting further dials. Open streams may continue until `until`.
     pub fn at_once(until: Instant) -> Self {
         Self {
             until: Some(until),

@@ -1,14 +1,18 @@
 //! Keeps an agent connected to its proxies.
 //!
-//! The state machine [`mesh_proto::pool`] decides which proxy to dial, when, and which connection to release. Its page
-//! defines the terms *lease*, *stand-in*, *spread*, *view*, *directed* and *duplicate*. This crate is its *driver*:
-//! [`run`] polls it, and starts a task for each dial. That task connects, serves the connection, and reports to the
-//! state machine.
+//! The state machine [`mesh_proto::pool`] decides which proxy to dial, when, and which connection to release. This
+//! crate is its *driver*: [`run`] polls it, and starts a task for each dial. That task connects, serves the connection,
+//! and reports to the state machine.
+//!
+//! In this file, a *dial* is an attempt to connect to a proxy. It is *directed* to one proxy, at the addresses that the
+//! proxy advertises, or goes to a configured address, at which any proxy may answer. A *lease* is the state machine's
+//! permission for one dial, and then identifies the connection.
 //!
 //! A pool has one of two *owners*: an agent, or a *tunnel*, with which a proxy connects to another cluster as if it
 //! were an agent there. So that both can use it, **this crate must not know about targets, developer sessions or the
-//! proxy**: it neither serves a dial nor depends on the crates that do. It passes each incoming stream, unread, to the
-//! trait [`PoolOwner`]. In these files, "the agent" also means a tunnel, unless a comment distinguishes them.
+//! proxy**: it neither serves a stream to a target nor depends on the crates that do. It passes each incoming stream,
+//! unread, to the trait [`PoolOwner`]. In these files, "the agent" also means a tunnel, unless a comment distinguishes
+//! them.
 //!
 //! | file | contents |
 //! |---|---|
@@ -19,7 +23,7 @@
 //! | `probe.rs` | a short connection that measures the round trip to a proxy |
 //! | `proxy_connection.rs` | one open connection, and its control stream |
 //! | `replacement.rs` | replaces a connection, to return to UDP or to use a new certificate |
-//! | `dialer.rs`, `connections.rs` | the agent's own dials to other agents; the connections that they choose from |
+//! | `dialer.rs`, `connections.rs` | the agent's own streams to other agents; the connections that carry them |
 //! | `leave.rs` | how an agent leaves its proxies |
 //! | `failures.rs` | limits the warnings about repeated failures |
 //! | `clones.rs` | reports of other processes with the agent's identity |
@@ -78,7 +82,8 @@ const PRIVATE_PROXY_ADVICE: &str = "; if agents reach this proxy only through a 
 
 const LOG_TARGET: &str = "node::agent::pool";
 
-/// Maintains the connections until the agent has left its proxies, or [`PoolContext::cut`] is cancelled.
+/// Maintains the connections until the agent has left its proxies, or [`PoolContext::cut`] is cancelled at the deadline
+/// of a shutdown.
 ///
 /// A *shard* is a thread with a runtime of its own. New connections are spawned on the `shards` in turn, or on the
 /// caller's runtime if there are none.
@@ -186,10 +191,13 @@ async fn connect_and_serve(
         // A leaving agent opens no connections.
         _ = leaving.wait_for(Option::is_some) => return,
         () = context.cut.cancelled() => return,
+        // The state machine has abandoned this dial.
         _ = release.wait_for(Option::is_some) => return,
         attempt = connect(&context, &*owner, &addresses, &expected, &accepts) => attempt,
     };
 
+    // The state machine must know two things before the result. If streams wait for a connection (*urgent*), the wait
+    // after a failure does not grow. If a configured address has answered, the dial is no longer a directed one.
     context.state.set_urgent(context.transports.is_urgent());
     if attempt.as_ref().is_ok_and(|new| new.remote.is_configured()) {
         lease.fallback_answered();
@@ -216,13 +224,16 @@ async fn connect_and_serve(
                 .await;
             }
         },
+        // The agent is about to exit, because another process has its name.
         Err(_) if owner.has_given_up() => {}
+        // The dial was looking for certain proxies, and another one has answered. That is no failure of the address.
         Err(failed) if failed.unwanted_at.is_some() => {
             context.metrics.connect(ConnectResult::Duplicate);
             tracing::debug!(target: LOG_TARGET, address, "{}", failed.message);
         }
         Err(failed) => {
             if proxy.is_none() {
+                // Once each configured address has failed, dials also try the remembered ones.
                 context.remembered.failed(failed.kind);
             }
             context.metrics.connect(failed.kind.into());

@@ -23,7 +23,7 @@ use super::connections::ProxyConnectionHandle;
 pub trait PoolOwner: Send + Sync {
     /// Spawns the task that serves a stream, into the `tasks` of its connection.
     ///
-    /// The owner spawns the task itself, because returning a boxed future would cost each dial one more allocation.
+    /// The owner spawns the task itself, because returning a boxed future would cost each stream one more allocation.
     fn spawn_stream(self: Arc<Self>, stream: IncomingStream<'_>, tasks: &mut Tasks);
 
     /// Returns the services that the owner offers.
@@ -72,7 +72,7 @@ pub struct IncomingStream<'a> {
     /// The connection that carries the stream.
     pub connection: &'a Arc<ProxyConnectionHandle>,
     /// Whether the agent has sent `Leaving` on that connection. It is `false` if the connection was only replaced or
-    /// surplus, because such a connection still serves the dials that were in flight.
+    /// surplus, because such a connection still serves the streams that the proxy had already opened.
     pub(crate) is_leaving: bool,
     /// The stream's task must end when this is cancelled.
     pub cut: &'a CancellationToken,
@@ -80,10 +80,15 @@ pub struct IncomingStream<'a> {
 
 /// Watchers of the owner's state. After a change, a connection checks whether to send its announcement again.
 pub struct OwnerChanges {
+    /// The *intercepts*: rules with which developers redirect a service's traffic to their own machines.
     pub intercepts: Watcher,
+    /// The result of [`PoolOwner::outdated_files`].
     pub outdated_files: Watcher,
+    /// The services that the agent has found in Kubernetes.
     pub services: Watcher,
+    /// The services that an embedding application serves itself.
     pub listeners: Watcher,
+    /// The result of [`PoolOwner::failing_services`].
     pub health: Watcher,
 }
 
@@ -93,7 +98,7 @@ impl OwnerChanges {
     pub(crate) async fn next(&mut self) -> bool {
         tokio::select! {
             biased;
-            // An intercept redirects new dials, so requests on the proxy's idle connections would bypass it.
+            // An intercept redirects only new streams, so requests on the proxy's idle connections would bypass it.
             () = self.intercepts.changed() => true,
             () = self.outdated_files.changed() => false,
             () = self.services.changed() => true,

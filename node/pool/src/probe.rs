@@ -29,7 +29,8 @@ impl Drop for RunningProbe<'_> {
     }
 }
 
-/// Probes one proxy at its advertised addresses, and at the configured address that is the probe's `fallback`.
+/// Probes one proxy at its advertised addresses. If the probe has a `fallback`, that configured address is tried too,
+/// and any proxy may answer there.
 pub(super) async fn run(context: Arc<PoolContext>, probe: Probe) {
     let Probe {
         proxy,
@@ -50,6 +51,7 @@ pub(super) async fn run(context: Arc<PoolContext>, probe: Probe) {
     let mut leaving = context.leaving.subscribe();
     let result = tokio::select! {
         biased;
+        // The agent shuts down. Dropping `running` reports the probe as failed.
         _ = leaving.wait_for(Option::is_some) => return,
         () = context.cut.cancelled() => return,
         result = Box::pin(connect::measure(&context, Some(&proxy), &addresses)) => result,

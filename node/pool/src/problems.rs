@@ -23,7 +23,7 @@ pub struct ReportedProblems {
 }
 
 impl ReportedProblems {
-    /// Begins or ends a problem without adding it to the agent's own status.
+    /// Begins or ends a problem that is only reported to the proxies. It has no text, so [`Self::described`] omits it.
     pub fn set(&self, kind: AgentProblem, exists: bool) {
         self.update(kind, exists, None);
     }

@@ -7,6 +7,9 @@
 //!   through the [`Lease`] under which the state machine knows the connection;
 //! - sends the agent's services and status to the proxy when they change.
 //!
+//! In this file, a *dial* is a request for a stream to a target. The proxy opens a stream for each of its dials, and
+//! the agent can make dials of its own in the other direction.
+//!
 //! An orderly end begins when the agent shuts down, the state machine releases the connection, or a
 //! [replacement](crate::replacement) to the same proxy has connected. The agent sends `Leaving`, the proxy stops
 //! dialling and answers `Released`, and the agent closes the connection after the last stream, or at the deadline of
@@ -58,7 +61,8 @@ const REPLACED_GRACE: Duration = Duration::from_secs(1);
 /// Serves the connection until it ends, or until the agent has left it, because the agent shuts down or the pool
 /// released the connection. `address` is the configured address or the name that was dialled.
 ///
-/// Also serves the connections that replace it, for which the `dialled` addresses are tried again.
+/// Also serves the connections that replace it. `dialled` has the addresses of the first attempt to connect, which each
+/// replacement tries again.
 pub(super) async fn run(
     context: &Arc<PoolContext>,
     owner: &Arc<dyn PoolOwner>,
@@ -67,6 +71,7 @@ pub(super) async fn run(
     address: &str,
     dialled: Vec<(String, AddressUse)>,
 ) {
+    // One slot is enough, because only the connection that holds the lease can have a successor.
     let (sender, mut successors) = mpsc::channel(1);
     let serve = |new: NewProxyConnection, lease, registering| {
         let replacement = Replacement::new(
@@ -112,6 +117,7 @@ async fn run_connection(
     replacement: Replacement,
     registering: Option<oneshot::Sender<()>>,
 ) {
+    // While this guard exists, the connection is counted for its transport, UDP or WebSocket.
     let transport = context.transports.accepted(&new.hello.name, &new.dialled);
     if transport.has_changed {
         context
@@ -136,9 +142,11 @@ async fn run_connection(
         // Applies if the task is aborted or panics.
         disconnect: DisconnectReason::TransportError,
     };
+    // The new connection is in the list now, so the one that it replaces may leave.
     drop(registering);
 
-    // `final_end::enforce` closes the connection when the proxy's certificate reaches its `--until`.
+    // An ordinary expiry does not end an open connection. But a certificate can have a *final end* (`--until`), and
+    // `final_end::enforce` closes the connection when the proxy's certificate reaches that.
     let result = tokio::select! {
         biased;
         never = final_end::enforce(&connection.handle.quic, &context.clock) => match never {},
@@ -198,10 +206,13 @@ impl ProxyConnection<'_> {
         let handle = self.handle.clone();
         let proxy = &handle.proxy;
         let quic = &handle.quic;
+        // The proxy may open only a few streams at first. `in_use` raises the limit as it opens more.
         let mut stream_limit = {
             let config = &context.config().common.quic;
             StreamLimit::admit(quic, config, config.streams_max)
         };
+        // `foreign` is set for a tunnel, which sends no status reports, but must follow changes of its trusted
+        // clusters.
         let foreign = context.foreign.as_ref();
         let mut reporter = foreign.is_none().then(|| ConnectionReporter::new(context));
         let mut trust_changes = foreign.map(|foreign| foreign.trust.changes());
@@ -217,7 +228,8 @@ impl ProxyConnection<'_> {
         // The end of `REPLACED_GRACE`, while that runs.
         let mut grace_until = None;
 
-        // Trust and config may have changed between the handshake and the start of the watches.
+        // Trust and config may have changed between the handshake and the start of the watches. The hello has no health
+        // results, so `Services` must be sent if a service is failing.
         self.enforce_trust();
         self.apply_config(!self.owner.failing_services().is_empty())
             .await?;
@@ -226,16 +238,19 @@ impl ProxyConnection<'_> {
             self.assert_invariants();
             let agent_leaves = *leaving.borrow_and_update();
             if self.announce_leave(agent_leaves).await? == Some(Leave::REPLACED) {
+                // The connection is replaced or surplus. It may stay open for long, but carries no new dials.
                 context.connections.stop_counting(&handle);
                 grace_until = Some(Instant::now() + REPLACED_GRACE);
             }
 
             // The close normally waits for `Released`. A dead proxy never sends that, and must not delay the agent's
-            // restart, so a silent connection does not wait for it.
+            // restart, so in the last step of a shutdown a silent connection does not wait for it.
             let may_close = (released && grace_until.is_none())
                 || (is_silent && agent_leaves.is_some_and(|leave| !leave.accepts_dials));
             tokio::select! {
                 biased;
+                // `streams` has the tasks of the proxy's dials. `quic.streams` tracks the agent's own dials and the
+                // resumable streams, and its wait completes once it is closed and empty.
                 () = quic.streams.wait(), if may_close && streams.is_empty() => return Ok(()),
                 () = context.cut.cancelled() => return Ok(()),
                 () = quic.until_silence_is(!is_silent) => {
@@ -277,6 +292,7 @@ impl ProxyConnection<'_> {
                 _ = leaving.changed(), if self.sent_leave.is_none_or(|leave| leave.accepts_dials) => {}
                 new = or_pending(self.replacement.as_mut().map(|next| &mut next.connected)) => {
                     if let Some((replacement, lease)) = self.replacement.take().zip(self.lease.take()) {
+                        // The new connection works, even if this one is silent, and it takes over the lease's state.
                         lease.set_silent(false);
                         replacement.hand_over(new, lease).await;
                     }
@@ -295,6 +311,7 @@ impl ProxyConnection<'_> {
         let proxy = &self.handle.proxy;
         let quic = &self.handle.quic;
         quic.count_packets(&context.node_metrics);
+        // The proxy can ask the agent to close the idle streams to the services that the agent serves itself.
         if members.closes_idle_streams() {
             self.handle.close_idle_streams();
         }
@@ -345,9 +362,11 @@ impl ProxyConnection<'_> {
         let context = self.context;
         let proxy = &self.handle.proxy;
         if !is_silent {
+            // `transports` follows the silences of UDP connections, to decide when to try WebSocket.
             context.transports.flow_answered(&self.handle.quic);
         }
 
+        // A connection that is replaced, or that the agent is leaving, needs no substitute.
         let Some(lease) = self.lease.as_ref().filter(|_| self.sent_leave.is_none()) else {
             return;
         };
@@ -365,6 +384,8 @@ impl ProxyConnection<'_> {
             }
         } else if self.handle.quic.close_reason() == Some(ConnectionError::Reset) {
             // A stateless reset has ended the silence: the proxy has started again, and does not know this connection.
+            // The state machine may restart its attempts to connect, unless streams wait for a connection
+            // (`is_urgent`).
             context.state.set_urgent(context.transports.is_urgent());
             return lease.reset_by_proxy();
         } else {
@@ -386,6 +407,7 @@ impl ProxyConnection<'_> {
             .as_mut()
             .and_then(|lease| *lease.release.borrow_and_update());
         let leave = match (agent_leaves, release) {
+            // A successor has taken the lease. `REPLACED` refuses new dials, and sets no deadline for open streams.
             _ if self.lease.is_none() => Leave::REPLACED,
             (Some(leave), _) => Leave {
                 // A draining proxy waits until its agents have left, so the step that accepts dials would delay it.
@@ -396,6 +418,7 @@ impl ProxyConnection<'_> {
                 let cluster = &self.context.cluster;
                 let proxy = &self.handle.proxy;
                 tracing::info!(target: LOG_TARGET, %cluster, %proxy, why = why.as_str(), "releasing the connection to a proxy");
+                // The proxy of a surplus connection stays, so there is no reason to cut its streams.
                 if why == ReleaseReason::Surplus {
                     Leave::REPLACED
                 } else {
@@ -404,6 +427,7 @@ impl ProxyConnection<'_> {
             }
             (None, _) => return Ok(None),
         };
+        // Only the first `Leaving` is sent, and the step from accepting dials to refusing them.
         if !leave.changes(self.sent_leave) {
             return Ok(None);
         }
@@ -500,6 +524,8 @@ impl ProxyConnection<'_> {
             Err(ControlError::Broken) => (CloseCode::ProtocolError, "the control stream is broken"),
         };
 
+        // An error on a connection that is still open is the proxy's violation of the protocol. On a closed one, it is
+        // only a consequence of the close.
         let mut violation = None;
         if quic.is_open() {
             let leave = *context.leaving.borrow();

@@ -1,8 +1,9 @@
-//! Replaces a connection by a new one to the same proxy, without a gap in which dials fail.
+//! Replaces a connection by a new one to the same proxy, without a gap in which the proxy cannot open streams.
 //!
 //! A connection keeps the transport and the certificates of its handshake. It therefore needs a successor to return
 //! from WebSocket to UDP, and when either side has a new certificate. `Transports::replace` in `mesh-link` decides when
-//! to try; this file finds the proxy again, which may be behind a load balancer.
+//! to try; this file finds the proxy again, which may be behind a load balancer. One *attempt* may therefore need
+//! several *dials*, each of which connects to whichever proxy answers.
 //!
 //! Each connection (`proxy_connection.rs`) owns a [`Replacement`], and polls it. When the new connection is open, it
 //! takes over the [`Lease`], under which the pool's state machine knows the connection, so the state machine notices no
@@ -39,7 +40,8 @@ const RETURN_PAUSE_MIN: Duration = Duration::from_millis(250);
 pub(super) struct Successor {
     pub(super) new: NewProxyConnection,
     pub(super) lease: Lease,
-    /// Dropped when the agent's own dials can use the new connection. The old connection waits for that.
+    /// Dropped when the new connection is in the pool's list, so that the agent can open streams on it. The old
+    /// connection waits for that.
     pub(super) registering: oneshot::Sender<()>,
 }
 
@@ -50,7 +52,7 @@ struct ProxyReport {
     addresses: Vec<String>,
     /// The configured addresses that other proxies advertise.
     peer_addresses: Vec<String>,
-    /// The duration over which its agents spread their dials.
+    /// The duration over which its agents spread their dials, so that they do not all connect at once.
     spread: Duration,
 }
 
@@ -89,6 +91,8 @@ impl Replacement {
 
         let connected = Box::pin(async move {
             let spread = || latest.borrow().spread;
+            // Completes when either side has a new certificate. That of the proxy concerns all its agents at once, so
+            // each first waits for a random part of the spread.
             let outdated = certificates.outdated(|| {
                 let mut random = context.random.generator();
                 random.random_range(Duration::ZERO..=spread())
@@ -131,7 +135,8 @@ impl Replacement {
         }
     }
 
-    /// Applies what the proxy reports about itself.
+    /// Applies a `Members` frame: the spread, the proxy's addresses, and its current certificate. Also records which of
+    /// the `configured` addresses belong to other proxies, so that attempts skip them.
     pub(super) fn members(&self, members: &Members, configured: &[String]) {
         self.report.send_modify(|report| {
             let spread = Duration::from_millis(members.reconnect_spread_ms);
@@ -214,6 +219,7 @@ async fn connect_again(
     epoch: u64,
     mut addresses: Vec<(String, AddressUse)>,
 ) -> Result<NewProxyConnection, String> {
+    // Replaced connections stay open for their streams, so the number of connections to one proxy is limited.
     check_room(context.connections.of(proxy).len())?;
 
     tracing::trace!(target: "node::agent::pool", %proxy, ?addresses, "dialling a replacement for a connection");
@@ -222,6 +228,7 @@ async fn connect_again(
         .any(|(_, usage)| *usage == AddressUse::ReturnToUdp);
     let mut dials_left = if is_return { RETURN_DIALS_MAX } else { 1 };
     loop {
+        // The handshake accepts any proxy. A wrong one is rejected afterwards, which sets `unwanted_at` to its address.
         let failed = match connect(context, owner, &addresses, &|_| None, &|reached| {
             reached == proxy
         })

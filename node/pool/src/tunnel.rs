@@ -1,8 +1,8 @@
 //! The pool of a *tunnel*: a proxy's connections to the proxies of another cluster.
 //!
-//! The proxy connects as if it were an agent of that cluster, which can then dial into this one without reaching it
-//! over the network. A [`TunnelPool`] therefore runs the same driver as an agent, [`crate::run`], with a
-//! [`ForeignCluster`] in place of the agent. The proxy starts one for each tunnel
+//! The proxy connects as if it were an agent of that cluster, which can then open streams to targets in this one
+//! without reaching it over the network. A [`TunnelPool`] therefore runs the same driver as an agent, [`crate::run`],
+//! with a [`ForeignCluster`] in place of the agent. The proxy starts one for each tunnel
 //! (`node/proxy/src/tunnels/maintain.rs`).
 
 use std::sync::Arc;
@@ -50,6 +50,8 @@ impl TunnelPool {
 
     /// Replaces the settings with those that `settings` derives from the current ones. Open connections keep their
     /// identity and limits, except that denied proxies are disconnected.
+    ///
+    /// The pool keeps the addresses and the connection count with which it was started.
     pub fn configure(&self, settings: impl FnOnce(AgentBase) -> AgentSpec) {
         let base = self.context.config().base.clone();
         self.context.config.replace(settings(base));
@@ -102,6 +104,7 @@ impl TunnelPool {
             .send_replace(Some(Leave::at_once(until)));
         let _ = tokio::time::timeout_at(until, self.pool.join_all()).await;
         self.context.cut.cancel();
+        // A connection that is cut waits up to `CLOSE_GRACE` twice: for its streams, and then for its endpoint.
         self.pool.shutdown(CLOSE_GRACE * 2).await;
     }
 }

@@ -22,7 +22,8 @@ const REMEMBERED_DELAY: Duration = Duration::from_secs(2);
 
 /// Resolves a name as [`resolve`] does, and adds the result to `resolved`, which all names of one attempt share.
 ///
-/// A remembered name first waits for [`REMEMBERED_DELAY`], and yields only addresses that are not in `resolved` yet.
+/// A remembered name first waits for [`REMEMBERED_DELAY`], and yields only addresses that are not in `resolved` yet,
+/// because the attempt is already dialling those.
 pub(super) async fn resolve_new(
     context: &PoolContext,
     address: &str,
@@ -77,6 +78,7 @@ async fn resolve(
 
 /// Selects the addresses to try from those that a name resolves to.
 fn choose(context: &PoolContext, address: &str, resolved: &[Remote]) -> Vec<Remote> {
+    // A remote has no IP address if an HTTP proxy resolves its name, so there is nothing to check then.
     let is_usable = |remote: &&Remote| remote.address.is_none_or(can_be_dialled);
     let mut remotes: Vec<_> = resolved.iter().filter(is_usable).cloned().collect();
     if remotes.len() > ADDRESSES_MAX {

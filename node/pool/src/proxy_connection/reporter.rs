@@ -25,7 +25,7 @@ const QUALITY_DELAY: Duration = Duration::from_secs(3);
 /// The schedule of the reports on one connection. The loop of the connection awaits [`Self::next`], and sends the
 /// frame.
 pub(super) struct ConnectionReporter {
-    /// Notified when the numbers of connections may have changed.
+    /// Notified after each poll of the pool's state machine, when the numbers of connections may have changed.
     steps: Watcher,
     problems: Watcher,
     /// The content of the last report: wanted connections, open connections, whether failed over, and problems.
@@ -88,6 +88,7 @@ impl ConnectionReporter {
                 pool.failover().is_some(),
                 context.problems.kinds(),
             );
+            // A default quality means that there is none to report. If the status is unchanged too, no frame is sent.
             if self.last_sent.replace(status) != Some(status) || quality != LinkQuality::default() {
                 let (desired, connected, has_failed_over, problems) = status;
                 let frame = Connections {
