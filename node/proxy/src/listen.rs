@@ -38,7 +38,8 @@ use crate::directory::AgentDirectory;
 /// The ALPN protocols that a proxy's endpoint accepts.
 const ALPNS: [&[u8]; 3] = [ALPN_AGENT, ALPN_PEER, ALPN_USER];
 
-/// The delay after a failed accept. The usual cause is a lack of file descriptors.
+/// The delay after a failed accept of a TCP connection, on the WebSocket listener or an ingress. The usual cause is a
+/// lack of file descriptors, so an immediate retry would fail too.
 pub(super) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Binds an endpoint for each shard. Returns their common address and the endpoints.
@@ -55,6 +56,7 @@ pub(super) fn listen(
     const ATTEMPTS_MAX: usize = 16;
     let needs_both = settings.config().common.quic.listen.port() == 0
         && settings.config().transport.websocket_listen == WebSocketListen::SameAsQuic;
+    // Tests the TCP port with a listener that is dropped at once.
     let is_in_use = |address| {
         env.network
             .listen(address)
@@ -63,11 +65,13 @@ pub(super) fn listen(
 
     let mut bound = bind_shards(env, settings, keys, server, shards)?;
     for _ in 1..ATTEMPTS_MAX {
-        if !needs_both || !is_in_use(bound.0) {
+        let udp_address = bound.0;
+        if !needs_both || !is_in_use(udp_address) {
             break;
         }
         bound = bind_shards(env, settings, keys, server, shards)?;
     }
+    // If the last port is in use for TCP too, the proxy runs without its own WebSocket listener, and warns of that.
     Ok(bound)
 }
 
@@ -85,8 +89,8 @@ fn bind_shards(
     // The config allows at most 64 shards.
     let of = u8::try_from(shards.len()).unwrap_or(u8::MAX);
     if of > 1 {
-        // Sockets that share a port would also share it with another proxy of the same user, and take its packets.
-        // Binding one unshared socket first fails if the port is in use.
+        // The sockets of the shards share a port. They would also share it with another proxy of the same system user,
+        // and take its packets. A socket for 1 shard is not shared, so binding one first fails if the port is in use.
         address = env
             .network
             .bind_udp(address, 1)
@@ -108,6 +112,7 @@ fn bind_shards(
         env.node_metrics
             .udp_rcvbuf_bytes
             .set(gauge_value(bound.receive_buffer_bytes));
+        // If the system has chosen the port, the next shards must bind the same one.
         address = bound
             .endpoint
             .local_addr()
@@ -117,7 +122,8 @@ fn bind_shards(
     Ok((address, endpoints))
 }
 
-/// Returns the configuration for new connections of nodes and users.
+/// Returns the configuration for new connections of nodes and users. Its TLS verifier also accepts [`applicants`], and
+/// records agents with expired certificates in `directory`.
 pub(super) fn server_config(
     parts: &EndpointParts<'_>,
     settings: &Arc<ProxySettings>,

@@ -9,6 +9,7 @@
 //!
 //! | term | meaning |
 //! |---|---|
+//! | to *dial* a peer | to open a connection to it; a *forwarded dial* is instead a request for a stream to a target |
 //! | *member* | a proxy that gossip knows, whether or not it is connected to this one |
 //! | *link* | a connection to a peer after both hellos: [`PeerLink`](crate::directory::peer_links::PeerLink) |
 //! | *best* link | the one of several links to a peer that gets new streams |
@@ -127,7 +128,9 @@ impl Peers {
             .await
             .unwrap_or(Err(PeerError::Timeout(timeout)));
         let error = match hellos {
+            // `None` means that the peer has dialled, so this proxy never replaces the connection.
             Ok(hellos) => self.serve_link(hellos, None).await,
+            // The other side only tests its path to this proxy. It has its answer, and closes the connection itself.
             Err(PeerError::CheckOnly) => return check::keep_open(&connection).await,
             Err(error) => error.or_close_reason(&connection),
         };
@@ -143,6 +146,8 @@ impl Peers {
 
     /// Closes the connection and sends the peer the reason. Does nothing if it is already closed.
     fn close(&self, connection: &Connection, error: &PeerError) {
+        // `Superseded` means that this connection is not needed, which the peer does not log as a failure.
+        // `lifecycle.cut` is cancelled when this proxy ends, and any remaining error is then reported as a drain.
         let code = if matches!(
             error,
             PeerError::Itself

@@ -114,8 +114,10 @@ impl QuicAcceptor {
             let acceptor = self.clone();
             let served = async move {
                 let config = acceptor.settings.config();
+                // A client may request a longer idle timeout, and gets at most `agent_idle_timeout_max`.
                 let accepted = incoming
                     .accept_within(&(&config.common.quic).into(), config.agent_idle_timeout_max);
+                // A long connection must not keep a replaced config in memory.
                 drop(config);
                 if let Some(client) = acceptor.authenticate(accepted, remote).await {
                     acceptor.serve(client).await;
@@ -127,7 +129,8 @@ impl QuicAcceptor {
         tasks.join_all().await;
     }
 
-    /// Counts a connection until the result is dropped. Returns `None` if the proxy is full or drains.
+    /// Counts a connection until the result is dropped. Returns `None` if the proxy is full or drains, and the caller
+    /// must then refuse the connection. The metrics count both cases as `Overloaded`.
     pub(crate) fn admit(&self, remote: SocketAddr) -> Option<(OwnedSemaphorePermit, GaugeGuard)> {
         let permit = self.admission.try_connect();
         if permit.is_none() {
@@ -228,7 +231,7 @@ impl QuicAcceptor {
         })
     }
 
-    /// Keeps the refusal of a user or an agent for `mesh explain`.
+    /// Keeps the refusal of a user or an agent for `mesh explain`, the command that shows an operator why access fails.
     pub(crate) fn remember_refusal(&self, identity: &Identity, why: &str) {
         let principal = match identity.kind {
             Kind::User => Principal::User(identity.name.clone()),
@@ -266,6 +269,7 @@ impl QuicAcceptor {
             Purpose::Peer => !links.of(&identity.name).is_empty(),
             Purpose::User => false,
         };
+        // There is nothing to end. The connections of users are never ended here.
         if !is_connected {
             return None;
         }
@@ -274,6 +278,8 @@ impl QuicAcceptor {
         let (send, mut recv) = denied.accept_bi().await.ok()?;
         let mut reader = FrameReader::default();
         let open = reader.next(&mut recv).await;
+        // A client that only checks its path sends no hello. Otherwise the `record_*_successor` functions find the
+        // earlier connections of the process in the hello, and close them because `denied` is denied.
         if matches!(open, Ok(Open::Control(open)) if !open.is_check_only()) {
             if purpose == Purpose::Peer {
                 if let Ok(PeerFrame::Hello(hello)) = reader.next(&mut recv).await {
@@ -303,9 +309,9 @@ impl QuicAcceptor {
         let own = &self.settings.cluster;
         let _counted = self.node_metrics.count_connection(&connection);
 
-        // A starting proxy holds its clients until it has the deny lists and the shared config of its peers. If it then
-        // has a `closure`, a reason to admit no client, it closes the connection. Peers are not held, because they
-        // deliver those lists.
+        // A starting proxy holds its clients until it has the deny lists (`is_learned`) and the shared config of its
+        // peers. If it then has a `closure`, a reason to admit no client, it closes the connection. Peers are not held,
+        // because they deliver those lists.
         if purpose != Purpose::Peer
             && (!self.settings.adoption.is_learned() || self.lifecycle.closure().is_some())
         {

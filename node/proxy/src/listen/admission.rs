@@ -21,11 +21,11 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::context::rate::{Limiter, limiter};
 
-/// The divisor of `quic.connections_max` for clients that need many connections: one user by default, or all machines
-/// with one enrolment file, get one eighth.
+/// The divisor of `quic.connections_max` for clients that need many connections. One user gets one eighth by default.
+/// So do all machines together that share an *enrolment file*, a credential to request a first certificate.
 const SHARE: usize = 8;
 
-/// Limits the handshakes of one transport.
+/// Limits the handshakes of one transport. [`Admission`] has one for UDP, and the WebSocket listener has its own.
 #[derive(Debug)]
 pub(crate) struct HandshakeRate(Limiter);
 
@@ -35,7 +35,7 @@ impl HandshakeRate {
         Self(limiter(Quota::per_second(per_second)))
     }
 
-    /// Waits until the rate allows a handshake, and counts it.
+    /// Waits until the rate allows a handshake, and counts it. The WebSocket listener delays its clients in this way.
     pub(crate) async fn wait(&self) {
         while let Err(denied) = self.0.check() {
             tokio::time::sleep_until(denied.earliest_possible().into()).await;
@@ -79,7 +79,8 @@ impl Admission {
         }
     }
 
-    /// Counts a handshake. Returns `false` above `quic.handshakes_per_second`.
+    /// Counts a handshake. Returns `false` above `quic.handshakes_per_second`, and the caller then answers with a QUIC
+    /// Retry.
     pub(crate) fn allows_handshake(&self) -> bool {
         self.rate.0.check().is_ok()
     }
@@ -94,8 +95,8 @@ impl Admission {
         self.live.clone().try_acquire_owned().ok()
     }
 
-    /// Counts one more connection of `identity`. Returns `None` at the limit. All proxies of another cluster count
-    /// as one identity, because that cluster decides their number and names.
+    /// Counts one more connection of `identity`. Returns `None` at the limit. All proxies of another cluster than `own`
+    /// count as one identity, because that cluster decides their number and names.
     pub(crate) fn enter(&self, identity: &Identity, own: &Cluster) -> Option<IdentitySlot<'_>> {
         let key = if identity.cluster == *own {
             format!("{}:{}", identity.kind.as_str(), identity.name)
@@ -121,6 +122,7 @@ impl Admission {
         self.count(key, self.connections_max.div_ceil(SHARE))
     }
 
+    /// Counts one more connection under `key`. Returns `None` if `key` already has `limit` connections.
     fn count(&self, key: String, limit: usize) -> Option<IdentitySlot<'_>> {
         let mut by_identity = self.by_identity();
         let connections = by_identity.entry(key.clone()).or_default();
@@ -159,7 +161,7 @@ impl Drop for IdentitySlot<'_> {
 /// one for each host.
 fn per_user_max(config: &QuicConfig, is_key_absent: bool) -> usize {
     let limit = config.connections_per_identity;
-    // An embedding program can change the value after it has loaded the file.
+    // An embedding program can change the value after it has loaded the file, and that counts as setting the key.
     if is_key_absent && limit == QuicConfig::default().connections_per_identity {
         (config.connections_max as usize / SHARE).max(limit as usize)
     } else {

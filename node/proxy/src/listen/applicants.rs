@@ -7,7 +7,8 @@
 //! - an agent whose certificate has expired, but is still within its grace period for renewal.
 //!
 //! The TLS configuration accepts both. [`QuicAcceptor`] recognizes them with [`Applicant::of`], and passes them to
-//! [`QuicAcceptor::serve_applicant`], which refuses each dial to another target than the signer.
+//! [`QuicAcceptor::serve_applicant`], which refuses each *dial*, a request for a stream, to another target than the
+//! signer.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -57,10 +58,12 @@ impl Applicant {
         let leaf = identity::inspect(connection)?;
         match leaf.subject {
             Subject::Identity(agent) => {
+                // The TLS verifier has already rejected a certificate whose grace period is over.
                 let is_expired =
                     agent.kind == Kind::Agent && agent.cluster == *own && now > leaf.not_after;
                 is_expired.then_some(Self::Expired(agent, leaf.not_after))
             }
+            // The certificate of an enrolment file names no identity of the mesh.
             Subject::Stranger(_) | Subject::Authority(_) => {
                 Enrolment::of(&identity::certificate(connection)?).map(Self::Enrolling)
             }
@@ -101,6 +104,8 @@ impl QuicAcceptor {
     ) {
         let close =
             |code: CloseCode, why: &str| connection.close(code.code().into(), why.as_bytes());
+        // `slot` counts the connection until this function returns. `refusal` is the reason for the log and the metrics
+        // if the applicant turns out to use another protocol than that of users.
         let (slot, refusal) = match applicant {
             Applicant::Enrolling(enrolment) => (
                 self.admission.enter_enrolling(enrolment),
@@ -151,6 +156,7 @@ impl QuicAcceptor {
 
     /// Serves the applicant's streams until the connection ends. Checks the deny list again for each stream.
     async fn serve_requests(&self, connection: &Connection, applicant: &Applicant) {
+        // Raises the limits that apply to a client that is not known yet.
         transport::admit(connection, &self.settings.config().common.quic, STREAMS_MAX);
         let mut streams = FuturesUnordered::new();
         loop {
@@ -187,6 +193,7 @@ impl QuicAcceptor {
                 tracing::info!(target: "audit", who = %principal, action = %"enrol", why, "refused");
                 return inbound.refuse(Reason::NotAllowed, &why).await;
             }
+            // The signer may be connected to any proxy of the mesh.
             inbound
                 .dial(dial, principal.into(), SearchScope::Mesh)
                 .await;
@@ -208,7 +215,8 @@ pub(crate) struct ExpiryRecorder {
 
 impl ExpiredAgents for ExpiryRecorder {
     fn record(&self, agent: &NodeName, not_after: i64, certificate: &CertificateDer<'_>) {
-        // An old copy of a certificate needs no operator if its agent is connected or denied.
+        // An old copy of a certificate needs no operator if its agent is connected or denied. `expired` stores the
+        // record, and returns whether it is new, so that repeated attempts cause one warning.
         if !self.directory.is_connected(&agent.into())
             && self.settings.check_certificate(certificate).is_ok()
             && self

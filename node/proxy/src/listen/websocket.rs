@@ -77,8 +77,9 @@ pub(crate) struct WebSocketServer {
     pub(crate) port: Arc<WebSocketPort>,
     /// For the optional TLS around the WebSocket. It authenticates neither side, because QUIC does that.
     tls: Arc<rustls::ServerConfig>,
+    /// The configuration of new QUIC connections, which [`Self::set_server_config`] replaces.
     quic: Live<ServerConfigs>,
-    /// The endpoints of authenticated connections.
+    /// The endpoints of authenticated connections, by the secret with which a client continues one on a new WebSocket.
     endpoints: Mutex<BTreeMap<ConnectionToken, WebSocketEndpoint>>,
     /// Passes the connections of [`Self::adopt`] to [`Self::run`].
     from_ingress: mpsc::Sender<NodeSocket>,
@@ -113,8 +114,8 @@ impl WebSocketServer {
         Ok((Arc::new(server), receiver))
     }
 
-    /// Binds the TCP port. A conflict at the default address is only a warning, because configs that use this port for
-    /// something else must keep working.
+    /// Binds the TCP port, unless the config turns the listener off. A failure at the default address is only a
+    /// warning, because configs that use this port for something else must keep working.
     pub(crate) fn bind(&self) -> Result<(), EndpointError> {
         let (Some(address), Err(error)) = (self.port.address, self.port.bind()) else {
             return Ok(());
@@ -176,6 +177,7 @@ impl WebSocketServer {
             };
 
             let span = accept::span(node.remote, PacketTransport::WebSocket);
+            // This never refuses the connection. At the limit, it evicts another one that is not authenticated yet.
             let guard = pending.insert(node.remote.ip());
             if let Some(shard) = shards.next() {
                 tasks.spawn_on(
@@ -214,6 +216,7 @@ async fn next_socket(port: &WebSocketPort, lifecycle: &Lifecycle) -> NodeSocket 
     loop {
         match port.accept(lifecycle).await {
             Ok(socket) => {
+                // The limits apply by address, so a socket without one is dropped.
                 if let Some(remote) = socket.peer_addr() {
                     return NodeSocket {
                         socket,

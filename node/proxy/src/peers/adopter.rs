@@ -13,7 +13,10 @@
 //! A source and a follower *relay* these last two kinds of entries: they send them to each other in a list that is
 //! separate from their deny lists. Neither relays an entry that it has only from the other. A follower that was stopped
 //! thus cannot bring back an entry that the source has removed meanwhile, although the follower's deny list still
-//! includes that of its last snapshot.
+//! includes that of its last *snapshot*, the version of the shared config that it last received.
+//!
+//! Each source and follower sends its peers a *snapshot report*. It names the sender's source, which is the sender
+//! itself at a source, and shows whether a source *offers* a snapshot for its followers to fetch.
 
 use std::sync::Arc;
 
@@ -25,7 +28,8 @@ use super::Peers;
 use crate::context::settings::{PeerLists, ProxySettings};
 use crate::directory::peer_links::{PeerDenyList, PeerLink};
 
-/// Puts the entries of the connected peers in force. `lists` has the deny list of each of the `links`.
+/// Puts the entries of the connected peers in force. `lists` has the deny list of each of the `links`. A peer whose
+/// list is not complete is left out of this update.
 pub(super) fn adopt(settings: &ProxySettings, links: &[Arc<PeerLink>], lists: &[PeerDenyList]) {
     debug_assert_eq!(links.len(), lists.len());
 
@@ -50,10 +54,12 @@ pub(super) fn adopt(settings: &ProxySettings, links: &[Arc<PeerLink>], lists: &[
 /// Returns the entries to adopt from a peer whose deny list is `list`. Returns `None` while this proxy is a source and
 /// does not know yet whether the peer follows it.
 fn from_peer(config: &ProxySpec, link: &PeerLink, list: Arc<DenyList>) -> Option<AdoptedList> {
+    // The peer follows this proxy if its report names this proxy as the source.
     let is_source = config.serve_config.is_some();
     if is_source && link.snapshot_report()?.source.as_ref() == Some(&config.common.name) {
         return Some(from_follower(config, link, &list));
     }
+    // Any other peer. If this proxy is a source, it may relay these entries to its followers.
     Some(AdoptedList {
         list: if config.adopt_denials {
             list
@@ -91,6 +97,8 @@ fn from_source(
     before: &DenyList,
 ) -> Option<Arc<DenyList>> {
     let Some(source) = &config.follow else {
+        // This proxy follows no source, so it drops the entries, unless it is a new source and a peer still follows the
+        // former one.
         let follows_another = |link: &Arc<PeerLink>| {
             let source = link
                 .snapshot_report()
@@ -101,6 +109,7 @@ fn from_source(
         return (!awaits_followers).then(Arc::default);
     };
 
+    // The entries are also kept while the source is not connected, or its report or deny list is still arriving.
     let link = links.iter().find(|link| link.name == *source)?;
 
     // The relayed entries precede the offer of a snapshot on the control stream, so they have arrived if the offer has.
@@ -125,8 +134,10 @@ impl Peers {
     pub(super) fn entries_to_relay(&self, peer: &NodeName) -> Option<DenyList> {
         let config = self.settings.config();
         if config.serve_config.is_some() {
+            // The entries that this source has adopted from all other peers.
             return Some(self.settings.adoption.denials.now().to_relay(peer));
         }
+        // The entries of this follower, without those that came in a snapshot.
         (config.follow.as_ref() == Some(peer)).then(|| self.settings.denials.without_inherited())
     }
 }

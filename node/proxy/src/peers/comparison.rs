@@ -64,13 +64,15 @@ struct AccessResult {
     subjects: Vec<Arc<str>>,
 }
 
-/// The result for one peer.
+/// How one peer differs from this proxy.
 #[derive(Debug, Clone, Default)]
 struct Compared {
+    /// The entries that only one of the two deny lists has.
     denials: Differences,
     /// Whether the peer has had entries that this proxy does not enforce ever since it connected. This proxy has then
     /// missed a change, and waiting does not help, so the problem is reported without [`TOLERANCE`].
     has_missed_entries: bool,
+    /// The access rules that differ.
     access: Differences,
     /// The epoch of the peer, which identifies its start, and the result from which `access` was computed.
     source: Option<(u64, Arc<AccessResult>)>,
@@ -111,7 +113,8 @@ impl Comparison {
         }
     }
 
-    /// Whether the list of this connected peer has arrived, and is in force if this proxy adopts it.
+    /// Whether the deny list of this connected peer has arrived, and is in force if this proxy adopts it. A starting
+    /// proxy waits for this before it is ready.
     pub(crate) fn has_compared(&self, peer: &NodeName) -> bool {
         self.peers.lock().contains_key(peer)
     }
@@ -120,6 +123,8 @@ impl Comparison {
     /// entries.
     pub(crate) fn deny_problem(&self) -> Option<Problem> {
         let peers = self.peers.lock().clone();
+        // Returns the names of the selected peers and their differing entries as two texts, or `None` if there are
+        // none.
         let select = |is_selected: fn(&Compared) -> bool| {
             let selected = peers.iter().filter(|(_, compared)| is_selected(compared));
             let (names, results): (Vec<_>, Vec<_>) = selected.unzip();
@@ -159,6 +164,7 @@ impl Comparison {
             compared.access.lasting().next().is_some() && !is_leaving(name)
         });
         let (names, results): (Vec<_>, Vec<_>) = differing.unzip();
+        // `listed` and `describe` return `None` for an empty list, so there is no problem if no peer differs.
         Some(Problem::new(
             KnownKind::AccessDiffers,
             format!(
@@ -205,11 +211,14 @@ impl Comparison {
                 continue;
             }
 
+            // `has_missed_entries` can only be set in the first comparison with a peer. A difference that begins later
+            // may be a change that is still on its way here.
             let may_have_missed = before
                 .as_ref()
                 .is_none_or(|compared| compared.has_missed_entries);
             let mut compared = before.unwrap_or_default();
             let list = list.complete();
+            // Nothing differs if the digests are equal. A peer that reports no digest cannot be compared.
             let entries: &[_] = match link.deny_digest().filter(|theirs| *theirs != digest) {
                 Some(_) => denials
                     .entry(list.as_ref().map(Arc::as_ptr))
@@ -238,12 +247,14 @@ impl Compared {
         link: &PeerLink,
         results: &mut Vec<Arc<AccessResult>>,
     ) {
+        // The previous result applies only to the same start of the peer.
         let before = self
             .source
             .take()
             .filter(|(epoch, _)| *epoch == link.epoch)
             .map(|(_, result)| result);
-        // A connection that replaces another has no summary at first.
+        // A connection that replaces another has no summary at first, so the previous one is used. Without any summary,
+        // the access rules are not compared.
         let Some(theirs) = link
             .access()
             .or_else(|| Some(before.as_ref()?.theirs.clone()))
@@ -284,13 +295,16 @@ fn differing_entries(own: &DenyList, list: Option<&DenyList>) -> Vec<Arc<str>> {
         return vec!["unknown entries".into()];
     };
     let differing = own.entries.symmetric_difference(&list.entries);
+    // `includes` also accepts an `issued-before` entry with a later time, which denies at least as much.
     let differing = differing.filter(|entry| !own.includes(entry) || !list.includes(entry));
     differing.map(|entry| entry.to_string().into()).collect()
 }
 
-/// Whether a peer with another digest has entries that this proxy does not enforce.
+/// Whether a peer with another digest has entries that this proxy does not enforce. `list` is `None` if the peer sends
+/// only the digest.
 fn lacks_entries(config: &ProxySpec, list: Option<&DenyList>) -> bool {
     let is_enforced = |entry: &DenyEntry| {
+        // An entry that names a proxy is never adopted, so that a stolen proxy cannot split the mesh.
         config.adopt_denials && !entry.names_proxy() || config.deny.includes(entry)
     };
     match list {
@@ -303,7 +317,8 @@ fn lacks_entries(config: &ProxySpec, list: Option<&DenyList>) -> bool {
     }
 }
 
-/// Lists the distinct subjects, whose texts may come from a peer.
+/// Lists the distinct subjects, or returns `None` if there are none. The texts may come from a peer, so they are
+/// shortened and lose their control characters.
 fn describe<'a>(subjects: impl Iterator<Item = &'a str>) -> Option<String> {
     let printable =
         |subject: &str| truncated(subject, SUBJECT_CHARS_MAX).replace(char::is_control, " ");

@@ -57,7 +57,8 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
 pub(super) type DeadReport = Option<(u64, u32)>;
 
 impl Peers {
-    /// Registers the peer among the links while the connection is open. Returns why it ended.
+    /// Registers the connection as a link, and serves it until it ends. Returns why it ended. The caller must then call
+    /// [`Self::close`], because the early returns leave the connection open.
     ///
     /// `dialled` is set if this proxy has dialled the connection, and must therefore replace it.
     pub(super) async fn serve_link(
@@ -73,6 +74,7 @@ impl Peers {
             sent_digests,
             reported,
         } = hellos;
+        // This proxy is superseded by the start with the epoch `later`.
         if let Some(later) = self.membership.start().waits_for() {
             return self.query_later_start(later, control).await;
         }
@@ -80,8 +82,8 @@ impl Peers {
         let name = peer.name.clone();
         let epoch = peer.epoch;
 
-        // Access rules are compared only within one group and generation, because those of other deployments and other
-        // rollouts may differ on purpose.
+        // Access rules are compared only within one group (a deployment) and generation (a rollout), because those of
+        // other deployments and other rollouts may differ on purpose.
         let is_compared = reported.lists.compares_access
             && (&peer.group, peer.generation) == (&sent_profile.group, sent_profile.generation);
 
@@ -105,6 +107,7 @@ impl Peers {
             dialled,
             reported.lists,
         );
+        // If the peer has renewed its certificate since the handshake, this marks a dialled connection for replacement.
         guard.link.check_reported(reported.certificate);
         guard.link.record_config_digests(reported.config);
         guard.link.record_sso(reported.accepts_sso);
@@ -134,6 +137,8 @@ impl Peers {
         let error = receiving.await;
 
         guard.link.connection.count_packets(&self.env.node_metrics);
+        // `remove` returns `true` for the last link to the peer. Only the end of that one is a reason to suspect that
+        // the peer has died.
         if guard.remove() {
             self.membership.closed(&name);
         }
@@ -158,8 +163,11 @@ impl Peers {
             }
         };
         match tokio::time::timeout(REPORT_TIMEOUT, report).await {
+            // The peer knows that start, or an even later one. Its report shows whether that start has ended.
             Ok(Some(report)) if report.epoch >= later => self.taken_for_dead(&report),
+            // The stream has failed, which proves nothing. A later connection asks again.
             Ok(None) => {}
+            // The peer knows only an earlier start, or has reported none in time.
             Ok(Some(_)) | Err(_) => self.unknown_to_peer(later),
         }
         PeerError::Superseded
@@ -190,6 +198,7 @@ impl Peers {
         dead: &watch::Sender<DeadReport>,
     ) -> Result<(), PeerError> {
         match admission {
+            // The profile is accepted.
             PeerAdmission::Taken => Ok(()),
             PeerAdmission::Dead { epoch, revision } => {
                 dead.send_replace(Some((epoch, revision)));
@@ -226,6 +235,8 @@ impl Peers {
             let best = self.links.best(&link.name);
             if let Some(later) = best.filter(|best| best.epoch > link.epoch) {
                 // This connection leads to an earlier start of the peer, unless the later one has died without notice.
+                // So report the later start to the peer, and close only if the link to it outlasts the grace period.
+                // Open streams do not delay that. The report of a later start has no revision, hence the 0.
                 let update = (later.epoch, 0);
                 let is_changed = dead.send_if_modified(|dead| dead.replace(update) != Some(update));
                 if is_changed {
@@ -281,10 +292,12 @@ impl Peers {
                 },
                 () = connection.until_silence_is(!is_silent) => {
                     is_silent = !is_silent;
+                    // A silent link ranks lower, so another link may be the best one now.
                     self.links.silence_changed();
                 }
                 () = links.changed() => {}
                 () = tasks.reap() => {}
+                // No other branch wakes the loop at the end of the grace period, so poll.
                 () = tokio::time::sleep(SUPERFLUOUS_GRACE), if superfluous_since.is_some() => {}
             }
         }
@@ -309,6 +322,7 @@ impl Peers {
         self.check_admission(link.name.clone(), admission, dead)
     }
 
+    /// Passes a gossip datagram to the membership. An invalid one is counted, and does not end the connection.
     fn gossip(&self, link: &PeerLink, datagram: &Bytes) {
         // Gossip arrives often enough to keep the packet counters current.
         link.connection.count_packets(&self.env.node_metrics);
@@ -319,7 +333,8 @@ impl Peers {
     }
 }
 
-/// Completes when the connections of this proxy's epoch must end.
+/// Completes when the connections that this proxy opened with `own_epoch` must end: it is superseded, or has raised its
+/// epoch.
 async fn epoch_ended(starts: &mut watch::Receiver<Start>, own_epoch: u64) -> PeerError {
     let has_ended = |start: &Start| start.is_superseded() || start.epoch != own_epoch;
     match starts.wait_for(has_ended).await {

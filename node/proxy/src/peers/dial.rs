@@ -11,7 +11,9 @@
 //! | has a certificate that either proxy has renewed since | [`ReplaceReason::Certificate`] |
 //! | is [silent](mesh_proto::silence): probes get no answer | `None`, as for a first connection |
 //!
-//! The old connection stays open for its streams, and [`super::connection`] closes it when it is idle.
+//! The old connection stays open for its streams, and [`super::connection`] closes it when it is idle. Of the open
+//! connections to a peer, `links.best` returns the one that gets new streams. `links.answering` returns the same one,
+//! unless it is silent.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -53,7 +55,9 @@ pub(super) struct DialledPeer {
     pub(super) hellos: PeerHandshake,
     /// The `host:port` at which the peer answered.
     pub(super) authority: String,
+    /// The certificates that both proxies used in the handshake, to detect when either has renewed its own.
     certificates: HandshakeCertificates,
+    /// Counts the connection for the choice between UDP and WebSocket, and records its end when dropped.
     transport: TransportGuard,
 }
 
@@ -67,7 +71,9 @@ struct PendingPeer {
 }
 
 impl Peers {
-    /// Connects to the first peer that answers at one of `addresses`. With `name`, accepts only the proxy of that name.
+    /// Connects to the first peer that answers at one of `addresses`, and exchanges hellos. With `name`, accepts only
+    /// the proxy of that name. Fails with [`PeerError::Superfluous`] if that peer already has a connection that
+    /// answers.
     pub(super) async fn dial(
         &self,
         endpoints: &DialEndpoints,
@@ -99,13 +105,16 @@ impl Peers {
             .collect();
         let handshake = |remote| {
             let until = end.min(Instant::now() + timeout);
-            Box::pin(self.handshake(endpoints, remote, name, false, until))
+            let fresh = false;
+            Box::pin(self.handshake(endpoints, remote, name, fresh, until))
         };
         let greet = |pending| self.greet_if_new(pending, reason);
 
+        // The handshakes run in parallel, but the hellos do not, because two addresses may lead to one proxy.
         let greeted = race_then_greet(names, handshake, greet).await;
         greeted.map_err(|errors| {
-            // An answer explains more than the silence of another address, which is noticed last.
+            // Report a rejection by a proxy if there is one. It explains more than the timeout of another address,
+            // which is noticed last.
             let is_answer = |error: &PeerError| {
                 !matches!(
                     error,
@@ -161,6 +170,8 @@ impl Peers {
                         if serving.is_empty() {
                             return error;
                         }
+                        // If the newest connection has ended, another one now needs a successor. The end of an older
+                        // one must not interrupt the running attempt.
                         if newest.as_ref().is_some_and(|(newest, _)| newest.close_reason().is_some()) {
                             break;
                         }
@@ -187,9 +198,12 @@ impl Peers {
         // Completes when a certificate of the handshake is outdated, and this proxy is the one to replace the
         // connection.
         let outdated = async {
+            // The zero durations in this function are the time over which the many dialers of a proxy spread their
+            // attempts. Peers do not spread theirs.
             certificates.outdated(|| Duration::ZERO).await;
             let mut links = self.links.changes();
-            // Wait while this proxy drains, or while the peer has dialled the connection in use and must replace it.
+            // Wait while this proxy drains, or while the peer has dialled the connection in use (`dialled` is `None`)
+            // and must replace it.
             while self.lifecycle.phase() == Phase::Draining
                 || self
                     .links
@@ -202,6 +216,8 @@ impl Peers {
 
         let transport = connection.transport();
         let attempt = |reason| self.dial_again(endpoints, address, name, transport, Some(reason));
+        // Calls `attempt` until it succeeds: periodically if the connection uses WebSocket, and once `outdated` has
+        // completed.
         let replaced =
             self.transports
                 .replace(name, transport, outdated, || Duration::ZERO, attempt);
@@ -225,6 +241,7 @@ impl Peers {
     ) -> DialledPeer {
         loop {
             connection.until_silence_is(true).await;
+            // The silence may mean that UDP is blocked, which affects the transport of the next attempt.
             self.transports.silent(connection, Duration::ZERO);
             if self.links.answering(name).is_none()
                 && let Ok(peer) = Box::pin(self.dial_again(
@@ -255,6 +272,7 @@ impl Peers {
             target: LOG_TARGET, "conn", remote = %connection.remote_address(),
             transport = connection.transport().as_str(), proxy = %hellos.peer.name
         );
+        // A certificate can state a final end, at which `enforce` closes the connection. `serve_link` then returns.
         let error = tokio::select! {
             biased;
             never = final_end::enforce(&connection, &self.env.clock) => match never {},
@@ -275,6 +293,7 @@ impl Peers {
         transport: PacketTransport,
         reason: Option<ReplaceReason>,
     ) -> Result<DialledPeer, String> {
+        // Replaced connections stay open for their streams, so their number is limited.
         check_room(self.links.of(name).len())?;
         let mut members = self.membership.members().into_iter();
         let member = members.find(|known| known.profile.name == *name);
@@ -288,6 +307,7 @@ impl Peers {
             let usage = if reason.is_some_and(|reason| {
                 reason == ReplaceReason::ReturnToUdp || transport == PacketTransport::Udp
             }) {
+                // Dials over UDP only.
                 AddressUse::ReturnToUdp
             } else if self.settings.config().peers.contains(&address) {
                 AddressUse::Configured
@@ -371,6 +391,7 @@ impl Peers {
         }
 
         let Ok(greeted) = timeout_at(until, self.greet(connection)).await else {
+            // Some firewalls pass a handshake and then drop the flow, so this counts as evidence against UDP.
             self.transports.stalled(connection);
             return Err(PeerError::Timeout(self.settings.handshake_timeout()));
         };
@@ -384,7 +405,8 @@ impl Peers {
             Err(error) => {
                 let error = error.or_close_reason(connection);
                 self.close(connection, &error);
-                // The other end of the connection is this process, and has closed it first.
+                // If this proxy has dialled itself, its accepting side notices that first, and closes with the code
+                // `Superseded` before it sends a hello.
                 if certified == self.settings.name && error.is_superseded() {
                     return Err(PeerError::Itself);
                 }

@@ -25,7 +25,8 @@ impl Peers {
     /// Handles a peer's report that it has marked this proxy dead, or that it knows a later start of this proxy's name.
     ///
     /// If this proxy can replace the reported start, it continues with a higher epoch. Otherwise the membership handles
-    /// the report: it raises the revision to refute the death, or marks this proxy as superseded.
+    /// the report: it marks this proxy as superseded, or refutes the death with a higher *revision*, the counter of the
+    /// announcements within one start.
     pub(super) fn taken_for_dead(&self, taken: &TakenForDead) {
         let membership = &self.membership;
         let own = membership.own();
@@ -36,12 +37,17 @@ impl Peers {
         };
 
         let new_epoch = match taken.epoch.cmp(&own.epoch) {
+            // The report is about an earlier start, which this one already outranks.
             Ordering::Less => None,
-            // Only another start in the same second announces a revision that this one has not had.
+            // Only another start in the same second announces a revision that this one has not had. `at_start` returns
+            // an epoch above the given one.
             Ordering::Equal if taken.revision > own.revision => {
                 Some(epoch::at_start(Some(own.epoch), started))
             }
+            // The report is about this start, which the peer considers dead.
             Ordering::Equal => None,
+            // This proxy replaces that start if it has ended. Until a peer has accepted this proxy, it also does so if
+            // the clock shows that the higher epoch is wrong, or belongs to an earlier start.
             Ordering::Greater => later.replaced_by(Receiver {
                 is_accepted: membership.is_accepted(),
                 started,
@@ -80,6 +86,7 @@ impl Peers {
             epoch,
             "another start of this proxy had this epoch or a higher one: continuing above it; if it was an earlier start, check the clock of this host"
         );
+        // Routes carry the epoch too, and peers compare it with that of the connection.
         for kind in RouteKind::ALL {
             self.directory.routes(kind).begin_epoch(epoch);
         }

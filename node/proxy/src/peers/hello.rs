@@ -47,6 +47,7 @@ pub(crate) enum PeerError {
     /// The other side only tests its certificate and the path, and sends no hello.
     #[error("it only checks whether it would be accepted")]
     CheckOnly,
+    /// This proxy has finished its drain, and ends.
     #[error("this proxy is leaving")]
     Left,
     #[error("another connection to it is already open")]
@@ -184,7 +185,8 @@ pub(super) struct PeerHandshake {
 pub(super) struct OwnDigests {
     pub(super) certificate: Fingerprint,
     pub(super) deny_list: Digest,
-    /// The digests of the grants and of the sites, in this order.
+    /// The digests of the grants (the rules that allow access) and of the sites (the published host names), in this
+    /// order.
     pub(super) config: [Digest; 2],
     /// Whether this proxy is a source or a follower of [shared config](super::snapshots). A report about its snapshot
     /// then follows the hello.
@@ -198,10 +200,12 @@ impl OwnDigests {
     }
 }
 
-/// The digests and the abilities of a peer. Earlier versions report none.
+/// The digests and the abilities in the hello of a peer. Earlier versions of the program omit them, which leaves the
+/// fields `None` or `false`.
 pub(super) struct PeerDigests {
-    /// The certificate may be newer than that of the handshake.
+    /// The peer's current certificate. If it differs from that of the handshake, the dialer replaces the connection.
     pub(super) certificate: Option<Fingerprint>,
+    /// Which lists and reports will follow on the control stream.
     pub(super) lists: AnnouncedLists,
     /// The digests of the grants and of the sites, in this order.
     pub(super) config: Option<[Digest; 2]>,
@@ -210,6 +214,7 @@ pub(super) struct PeerDigests {
 }
 
 impl Peers {
+    /// Returns the current digests, for a hello or for a later update.
     pub(super) fn own_digests(&self) -> OwnDigests {
         OwnDigests {
             certificate: self.settings.fingerprint(),
@@ -219,7 +224,8 @@ impl Peers {
         }
     }
 
-    /// Sends the first hello on a connection that this proxy has dialled.
+    /// Sends the first hello on a connection that this proxy has dialled, and reads that of the peer. The caller must
+    /// apply a timeout, and close the connection after an error.
     pub(super) async fn greet(&self, connection: &Connection) -> Result<PeerHandshake, PeerError> {
         let sent_profile = self.membership.own();
         let sent_digests = self.own_digests();
@@ -249,7 +255,8 @@ impl Peers {
         })
     }
 
-    /// Answers the hello on a connection that a peer has dialled.
+    /// Answers the hello on a connection that a peer has dialled. The caller has the same duties as for
+    /// [`Self::greet`], except that it keeps the connection open after [`PeerError::CheckOnly`].
     pub(super) async fn answer(&self, connection: &Connection) -> Result<PeerHandshake, PeerError> {
         let (send, recv) = connection.accept_bi().await?;
         let reader = FrameReader::default();
@@ -259,6 +266,8 @@ impl Peers {
                 "its first stream is not a control stream",
             ));
         };
+        // The answer to a check has the number of processes that are connected under an agent's name, which is 0 for a
+        // proxy.
         if open.is_check_only() {
             control
                 .send
@@ -288,7 +297,8 @@ impl Peers {
         })
     }
 
-    /// Allows `quic.streams_max` streams, because all users of one proxy may dial agents of the other.
+    /// Raises the limits of the connection, now that the peer is known. The peer may open `quic.streams_max` streams,
+    /// because all users of one proxy may request streams to the agents of the other.
     fn admit(&self, connection: &Connection) {
         let config = self.settings.config();
         let quic = &config.common.quic;
@@ -309,6 +319,8 @@ impl Peers {
             certificate: hello.certificate(),
             lists: AnnouncedLists {
                 deny_digest: hello.deny_list(),
+                // The part in a hello has no lines. Its flag shows whether more parts follow; if none do, the list is
+                // empty.
                 deny_list: match hello.deny_part() {
                     None => PeerDenyList::NotSent,
                     Some((_, true)) => PeerDenyList::Announced,
@@ -322,7 +334,10 @@ impl Peers {
         };
 
         let profile = hello.profile;
+        // After its hello, a newer peer may send any number of optional frames that this version does not know.
         control.reader.skip_without_limit();
+        // If this certificate is denied, the earlier connections of the same process must end too. This call ends them,
+        // so it precedes the check that returns.
         trusted::record_peer_successor(&self.settings, &self.links, &profile, connection);
         self.settings
             .check_connection(connection)
@@ -359,6 +374,7 @@ fn hello(profile: Profile, digests: OwnDigests) -> PeerFrame {
     };
     let hello = hello.with_certificate(digests.certificate);
     let hello = hello.with_deny_list(digests.deny_list);
+    // The arguments of a part are its lines, and whether more parts follow.
     let hello = hello.with_deny_part("", digests.has_denials());
     let mut hello = hello.with_access_part("", true);
     if digests.shares_config {

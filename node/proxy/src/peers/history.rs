@@ -1,10 +1,12 @@
 //! Remembers the peers and the entrances that this proxy has had, also across restarts.
 //!
-//! Gossip forgets a stopped proxy after minutes, and the config does not show a removed site, but either can bring
-//! removed access back. An *entrance* is something that one proxy may have alone, such as a host name or a published
-//! port. The comparison of access rules uses the former entrances to distinguish a site that this proxy has removed
-//! from one that it never had. The former peers show which proxies a report lacks, and where [`super::source_dial`] can
-//! dial them.
+//! An *entrance* is a way into the mesh that need not exist at every proxy, such as a host name or a published port.
+//! The config does not show one that was removed, although a peer with old files may still serve it. The comparison of
+//! access rules uses the former entrances to distinguish a site that this proxy has removed from one that it never had.
+//!
+//! Gossip forgets a stopped proxy after minutes, although that proxy may return with old files, and bring removed
+//! access back. The former peers show which proxies a report of the admin API lacks, and where [`super::source_dial`]
+//! can dial them.
 //!
 //! This file keeps the [`ProxyHistory`] current and stores it.
 
@@ -40,6 +42,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 #[derive(Debug)]
 pub(crate) struct History {
     known: Mutex<ProxyHistory>,
+    /// Notified when the history changes, so that it is stored.
     pub(crate) changes: Changes,
 }
 
@@ -106,6 +109,7 @@ impl History {
             self.changes.notify();
         }
 
+        // With `proxy.compare_access = false`, peers receive an empty summary.
         let summary = match settings.config().compare_access {
             true => rules.summary(&known.entrances),
             false => AccessSummary::default(),
@@ -132,7 +136,9 @@ impl History {
             .map(|profile| {
                 PastPeer {
                     appends_denials: match links.best(&profile.name) {
-                        // The versions that append denials are those that do not compare access rules.
+                        // Earlier versions append a line to the deny list for each new time of an `issued-before`
+                        // entry, and this proxy must do the same while it has such a peer. They are the versions that
+                        // do not compare access rules. Without a connection, the recorded value stays.
                         Some(link) => !link.compares_access,
                         None => before
                             .iter()

@@ -1,8 +1,8 @@
 //! Delays the readiness of a proxy until it has *joined* the mesh, that is, knows the agents and the deny lists of its
 //! peers.
 //!
-//! Before that, the proxy would refuse dials of agents that exist, and could admit revoked certificates. A proxy joins
-//! after its start, and again after it was *superseded* by another process of its name (see
+//! Before that, the proxy would refuse requests for streams to agents that exist, and could admit revoked certificates.
+//! A proxy joins after its start, and again after it was *superseded* by another process of its name (see
 //! [`mesh_proto::membership`]). It waits for at most `proxy.join_deadline`. `start/tasks.rs` spawns
 //! [`JoinMonitor::run`].
 
@@ -28,7 +28,9 @@ pub(crate) struct JoinMonitor {
     pub(crate) settings: Arc<ProxySettings>,
     pub(crate) lifecycle: Arc<Lifecycle>,
     pub(crate) membership: Arc<SharedMembership>,
+    /// Has this proxy's copy of each peer's routes, which list the agents at that peer.
     pub(crate) routes: Arc<RouteTable>,
+    /// Shows whose deny lists have arrived and are in force.
     pub(crate) deny_lists: Arc<Comparison>,
 }
 
@@ -37,6 +39,7 @@ impl JoinMonitor {
     pub(crate) async fn run(self) {
         let mut starts = self.membership.starts();
         loop {
+            // A proxy can begin as joined, and then skips the first wait.
             if !self.lifecycle.is_joined() {
                 tokio::select! {
                     biased;
@@ -59,6 +62,7 @@ impl JoinMonitor {
         let joined = tokio::time::timeout(deadline, self.all_known()).await;
 
         let missing = self.missing();
+        // Only a proxy that enforces the deny lists of its peers depends on their arrival.
         if config.adopt_denials && missing.as_ref().is_none_or(|peers| !peers.is_empty()) {
             tracing::warn!(
                 target: LOG_TARGET,
@@ -68,9 +72,13 @@ impl JoinMonitor {
             );
         }
 
+        // Releases the clients whose connections are held until the deny lists have arrived.
         self.settings.adoption.set_learned();
+        // `set_joined` returns `false` if the phase of the proxy stays the same, as in a drain. The warnings below
+        // would then wrongly state that it serves.
         if self.lifecycle.set_joined(true) && joined.is_err() {
             match missing {
+                // A proxy without configured peers may be the only one.
                 None if config.peers.is_empty() => {}
                 None => tracing::warn!(
                     target: LOG_TARGET,
@@ -89,7 +97,8 @@ impl JoinMonitor {
         }
     }
 
-    /// Completes when the agents of all live peers have been known for [`SETTLE`].
+    /// Completes when the agents and the deny lists of all live peers have been known for [`SETTLE`]. Does not complete
+    /// while no peer is known.
     async fn all_known(&self) {
         let mut members = self.membership.changes();
         let mut copies = self.routes.copied.watch();
@@ -121,6 +130,7 @@ impl JoinMonitor {
         let mut missing = Vec::new();
         for member in self.membership.members() {
             let name = &member.profile.name;
+            // A copy has a head only once it is complete.
             let has_routes = self.routes.copy_head(name).is_some();
             knows_a_peer |= has_routes || is_active(member.state);
             if is_active(member.state) && !(has_routes && self.deny_lists.has_compared(name)) {

@@ -34,9 +34,11 @@ const SUMMARY_BYTES_MAX: usize = 32 << 20;
 ///
 /// Each method counts the updates that it returns as sent, so the caller must send them or end the connection.
 pub(super) struct ListSender {
-    /// `None` while the peer waits for the parts that the hello has announced.
+    /// The last deny list that was sent. `None` while the peer waits for the parts that the hello has announced.
     deny: Option<Arc<DenyList>>,
+    /// The last relayed entries that were sent, or `None` before the first ones.
     relayed: Option<DenyList>,
+    /// The last summary that was sent, or `None` before the first one.
     access: Option<Arc<AccessSummary>>,
     /// The last report about this proxy's [shared config](super::snapshots). It is sent in one frame.
     snapshot: Option<Arc<SnapshotReport>>,
@@ -136,6 +138,7 @@ impl Peers {
         }
     }
 
+    /// Adds a part of the peer's summary. After the last part, stores the summary in `link`.
     fn receive_access_part(
         &self,
         link: &PeerLink,
@@ -159,6 +162,7 @@ impl Peers {
         self.links.set_access(link, equal.unwrap_or(summary));
     }
 
+    /// Adds a part of the peer's own deny list. After the last part, stores the list in `link`.
     fn receive_deny_part(
         &self,
         link: &PeerLink,
@@ -182,6 +186,7 @@ impl Peers {
         self.links.set_deny_list(link, PeerDenyList::Complete(list));
     }
 
+    /// Adds a part of the entries that the peer relays. After the last part, stores them in `link`.
     fn receive_relayed_part(
         &self,
         link: &PeerLink,
@@ -197,7 +202,8 @@ impl Peers {
         }
     }
 
-    /// Adds a part to the `received` entries. After the last part, takes and returns all of them.
+    /// Adds a part to the `received` entries, and drops those beyond [`ENTRIES_MAX`]. After the last part, takes and
+    /// returns all of them.
     fn collect_entries(
         &self,
         received: &mut BTreeSet<DenyEntry>,

@@ -12,7 +12,8 @@
 //! | [`Peers::poll_while_superseded`] | while this proxy is superseded, when the other tasks pause |
 //! | [`super::source_dial`] | while the proxy that shares its config and one that copies it are apart |
 //!
-//! A proxy is *superseded* while another process uses its name: see [`mesh_proto::membership`].
+//! To *dial* means here to attempt a connection to a proxy. A proxy is *superseded* while another process uses its
+//! name: see [`mesh_proto::membership`]. All tasks end when `lifecycle.cut` is cancelled, at the end of a drain.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -57,8 +58,8 @@ const SEED_INTERVAL_FIRST: Duration = Duration::from_secs(1);
 /// How long the proxy with the higher name waits for the other one to dial.
 const DIAL_DELAY: Duration = Duration::from_secs(1);
 
-/// How long a superseded proxy waits before it asks a peer whether the later start of its name is still running.
-/// It doubles up to [`SEED_INTERVAL`].
+/// How long a superseded proxy waits before it asks a peer whether the *later start*, the other process of its name, is
+/// still running. The wait doubles up to [`SEED_INTERVAL`].
 const POLL_INTERVAL_FIRST: Duration = Duration::from_secs(3);
 
 /// The most addresses that a superseded proxy dials concurrently when it asks for the later start.
@@ -112,7 +113,8 @@ impl Peers {
         tasks.join_all().await;
     }
 
-    /// Starts a task for each new address of `proxy.peers`, and ends the dials of each removed one.
+    /// Starts a task for each new address of `proxy.peers`, and ends the dials of each removed one. `seeds` has the
+    /// token that ends the dials of each address.
     fn update_seeds(
         self: &Arc<Self>,
         endpoints: &Arc<DialEndpoints>,
@@ -140,7 +142,7 @@ impl Peers {
                 let dials = Box::pin(peers.maintain_seed(&endpoints, &address, &mut connections));
                 removed.run_until_cancelled(dials).await;
                 peers.links.clear_failure(&address);
-                // The proxies at a removed address remain members.
+                // The proxies at a removed address remain members, so their open connections are served until they end.
                 connections.join_all().await;
             });
         }
@@ -163,6 +165,8 @@ impl Peers {
         let mut interval = Backoff::new(POLL_INTERVAL_FIRST, SEED_INTERVAL);
         let mut turn = 0_usize;
         loop {
+            // `waits_for` is the epoch of the later start. It is also `None` if the other process has the same epoch.
+            // Only a restart helps then, so there is nothing to poll.
             if self.membership.start().waits_for().is_none() {
                 interval.reset();
                 let superseded = starts.wait_for(|start| start.waits_for().is_some());
@@ -182,6 +186,8 @@ impl Peers {
                 }
             }
 
+            // Each round begins at the next address, so that all peers are asked in time. Without addresses, it is
+            // skipped.
             turn = turn.wrapping_add(1);
             let Some(at) = turn.checked_rem(addresses.len()) else {
                 continue;
@@ -190,6 +196,7 @@ impl Peers {
             addresses.truncate(POLL_ADDRESSES_MAX);
             match self.dial(&endpoints, &addresses, None).await {
                 Ok(peer) => {
+                    // While this proxy is superseded, serving a connection only reads the peer's report, and closes it.
                     let address = peer.authority.clone();
                     self.serve_dialled(&endpoints, &address, peer).await;
                 }
@@ -235,6 +242,7 @@ impl Peers {
                 tracing::trace!(target: LOG_TARGET, peer = %name, is_connected, state = ?known.state, addresses = addresses.len(), "not dialling a member");
                 due = None;
             } else if due.is_none() {
+                // `attempts()` counts the waits since the last success, so 0 means the first attempt.
                 let wait = match attempts.backoff.attempts() {
                     0 if lets_peer_dial_first => DIAL_DELAY,
                     _ => attempts.wait(),
@@ -251,7 +259,8 @@ impl Peers {
             }
             due = None;
             if attempts.backoff.attempts() == 0 {
-                // Only the first attempt waits for the peer to dial.
+                // `DIAL_DELAY` has not advanced the backoff. Advance it, so that only the first attempt waits for the
+                // peer to dial.
                 attempts.backoff.next_delay();
             }
 
@@ -282,11 +291,13 @@ impl Peers {
         // The proxy that last answered at each resolved address.
         let mut known: BTreeMap<Remote, NodeName> = BTreeMap::new();
         let mut interval = Backoff::new(SEED_INTERVAL_FIRST, SEED_INTERVAL);
+        // The first dial uses the listening port. Each later one uses a new port, for the sake of load balancers.
         let mut is_repeat = false;
         while self.wait_until_active().await {
             let dial_seed = self.dial_seed(endpoints, address, &mut known, tasks, is_repeat);
             is_repeat = true;
             let wait = match dial_seed.await {
+                // The seed works, but one of its proxies is lost. Retry soon, instead of after the long interval.
                 Ok(SeedResult::Incomplete) => {
                     attempts.succeeded();
                     BACKOFF_MAX.mul_f64(attempts.rng.random_range(0.2..1.0))
@@ -341,7 +352,8 @@ impl Peers {
         }
     }
 
-    /// Whether a proxy advertises this address. It then leads to that proxy only, and not to a load balancer.
+    /// Whether a proxy advertises the seed `address`, or the `remote` to which it has resolved. Such an address leads
+    /// to that proxy only, and not to a load balancer.
     fn is_advertised(&self, address: &str, remote: &Remote) -> bool {
         let remote = remote.to_string();
         let members = self.membership.members();
@@ -370,6 +382,7 @@ impl Peers {
             .transports
             .resolve(address, AddressUse::Configured, timeout)
             .await?;
+        // The best outcome so far: `New` overrides `Known`, which overrides any error.
         let mut result = Err(PeerError::NoAddress(address.to_owned()));
         let own = &self.settings.name;
         let is_connected = |remote: &Remote| {
@@ -390,12 +403,14 @@ impl Peers {
         };
         let mut is_incomplete = false;
         let ended = |(remote, dialled): (Remote, Result<DialledPeer, PeerError>)| {
+            // This address has failed, and the proxy that answered there before has no other connection.
             is_incomplete |= dialled
                 .as_ref()
                 .is_err_and(|error| !error.is_normal_close())
                 && known
                     .get(&remote)
                     .is_some_and(|name| self.links.best(name).is_none());
+            // A name can keep resolving to new addresses. Later dials fill the map again.
             if known.len() >= KNOWN_MAX {
                 known.clear();
             }
@@ -415,6 +430,7 @@ impl Peers {
                     known.insert(remote, own.clone());
                     result = Ok(*result.as_ref().unwrap_or(&SeedResult::Known));
                 }
+                // The proxy at this address is already connected.
                 Err(PeerError::Superfluous) => {
                     result = Ok(*result.as_ref().unwrap_or(&SeedResult::Known));
                 }
@@ -425,6 +441,7 @@ impl Peers {
             }
         };
 
+        // Starts the attempts at short intervals, and calls `ended` with the outcome of each.
         Race::PEERS.try_all(resolved, attempt, ended).await;
         debug_assert!(known.len() <= KNOWN_MAX);
 
@@ -500,7 +517,7 @@ impl<'a> RetryState<'a> {
     }
 }
 
-/// The addresses at which other proxies dial a proxy.
+/// The addresses at which other proxies dial a proxy: those that it advertises for peers, or else those for all nodes.
 pub(crate) fn peer_addresses(profile: &Profile) -> &[String] {
     if profile.peer_addresses.is_empty() {
         &profile.addresses
@@ -509,6 +526,8 @@ pub(crate) fn peer_addresses(profile: &Profile) -> &[String] {
     }
 }
 
+/// Returns the [`peer_addresses`] in the form that [`Peers::dial`] takes. They are marked as advertised, so that they
+/// are never read as URLs.
 fn advertised(profile: &Profile) -> Vec<(String, AddressUse)> {
     let addresses = peer_addresses(profile).iter().cloned();
     addresses

@@ -38,7 +38,7 @@ use crate::router::InboundStream;
 /// The limits of one answer.
 #[derive(Clone, Copy)]
 pub(super) struct ReadLimits {
-    /// A peer is missing if its answer does not begin within this time, or pauses for as long.
+    /// A read fails with [`ReadError::Silent`] if the answer does not begin within this time, or pauses for as long.
     pub(super) silence_max: Duration,
     pub(super) bytes_max: usize,
 }
@@ -57,10 +57,12 @@ const BUDGET_BYTES: usize = 64 << 20;
 /// An answer up to this size needs no budget, so that large reads cannot make small ones fail.
 const SMALL_ANSWER_BYTES_MAX: usize = 64 << 10;
 
-/// The most concurrent rounds. Users over QUIC can start only 32, so that the admin listener has the rest.
+/// The most concurrent rounds. Users who query the admin API over QUIC can start only 32, so that the clients of the
+/// admin listener have the rest.
 const ROUNDS_MAX: usize = 48;
 
 /// The most concurrent reads of peers that a proxy serves: in all, for users, and for users without the right `read`.
+/// Such a user gets an *own view*, which has only their own streams and agents.
 const SERVED_MAX: usize = 32;
 const SERVED_USERS_MAX: usize = 24;
 const SERVED_OWN_VIEWS_MAX: usize = 12;
@@ -100,7 +102,8 @@ impl ServedLimits {
 
     /// Counts one more read while the permits are held. Returns `None` if a limit is reached.
     fn begin(&self, read: &PeerRead) -> Option<Vec<SemaphorePermit<'_>>> {
-        // The caller is empty for a client of the admin listener.
+        // One flag for each semaphore, in the same order. The caller is the user on whose behalf the peer reads, and is
+        // empty for a client of the admin listener.
         let applies = [true, !read.caller.is_empty(), read.is_own_view];
         let limits = self.0.iter().zip(applies).filter(|(_, applies)| *applies);
         limits.map(|(limit, _)| limit.try_acquire().ok()).collect()
@@ -185,7 +188,8 @@ impl ReadError {
     }
 }
 
-/// Receives the name in a peer's certificate, and its answer.
+/// Adds one answer to the result of a round. Receives the name in the peer's certificate, and the answer. After an
+/// error, that peer counts as missing.
 type Merge<'a> = &'a mut (dyn FnMut(&str, &[u8]) -> Result<(), ReadError> + Send);
 
 /// Reads the reports of peers.
@@ -231,6 +235,7 @@ impl PeerReader {
     ) -> Coverage {
         let links = self.links.all();
         let mut coverage = self.unconnected(&links);
+        // Without a permit, or if the request does not fit into a frame, no read is sent and each peer is missing.
         let permit = self.rounds.try_acquire();
         let opening = self.env.hooks.encode(&PeerOpening::Read(read)).ok();
         let until = Instant::now() + deadline;
@@ -258,7 +263,7 @@ impl PeerReader {
         coverage
     }
 
-    /// Sends `read` to one peer, and returns its answer.
+    /// Sends `read` to one peer, and returns its answer. This uses the budget, but does not count as a round.
     pub(crate) async fn read_one(
         &self,
         link: &PeerLink,
@@ -272,7 +277,8 @@ impl PeerReader {
         answer.map(|(body, _permit)| body)
     }
 
-    /// Returns the coverage of this proxy alone, which lacks the members without one of `links`.
+    /// Returns the coverage before any peer has answered. Only this proxy counts as answered, and the proxies that have
+    /// none of the `links` are missing. One that has left the mesh in an orderly way is not missing.
     fn unconnected(&self, links: &[Arc<PeerLink>]) -> Coverage {
         let mut coverage = Coverage {
             complete: true,
@@ -364,6 +370,7 @@ pub(super) async fn read<'a>(
     let opened = opened.map_err(|_| ReadError::Silent)?;
     match opened.ok_or(ReadError::NotConnected)? {
         (Answer::Opened(_), mut recv) => read_body(&mut recv, budget, limits).await,
+        // The peer's version does not know this request.
         (Answer::Refused(refused), _) if refused.reason == Reason::Unsupported => {
             Err(ReadError::TooOld)
         }
@@ -392,6 +399,7 @@ async fn read_body<'a>(
             Err(_) => return Err(ReadError::Silent),
         }
 
+        // Take a permit for each byte that neither the free allowance nor the earlier permits cover.
         let covered = permit.as_ref().map_or(0, SemaphorePermit::num_permits);
         if let more @ 1.. = body.len().saturating_sub(SMALL_ANSWER_BYTES_MAX + covered) {
             let more = u32::try_from(more).map_err(|_| ReadError::TooLarge)?;

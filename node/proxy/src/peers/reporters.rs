@@ -9,8 +9,8 @@
 //! | [`RoundTripReporter`] | the round-trip time to each agent |
 //! | [`CloneReporter`] | agents whose identity several processes use |
 //!
-//! The peer is also notified when the config of an agent changes, because earlier answers to dials may then be
-//! outdated. [`super::updates`] sends all of these on the control stream.
+//! The peer is also notified when the config of an agent changes, because earlier answers to *dials*, the requests for
+//! streams to that agent, may then be outdated. [`super::updates`] sends all of these on the control stream.
 
 mod clones;
 mod health;
@@ -34,6 +34,7 @@ pub(super) struct AgentReporters<'a> {
     health: HealthReporter<'a>,
     round_trips: RoundTripReporter<'a>,
     clones: CloneReporter<'a>,
+    /// Receives each agent with a change that the routes do not show, such as one of its config or its health.
     reconfigured: broadcast::Receiver<AgentName>,
 }
 
@@ -48,6 +49,7 @@ impl<'a> AgentReporters<'a> {
             clones: CloneReporter::new(&directory.clones),
             reconfigured: directory.changes.subscribe_reconfigured(),
         };
+        // The empty list means all connected agents.
         let first = reporters.health.changes_of(&[]);
         (reporters, first)
     }

@@ -1,10 +1,12 @@
-//! Exchanges routes with peers, so that each proxy knows to which peer it can forward a dial.
+//! Exchanges routes with peers, so that each proxy knows to which peer it can forward a *dial*, a request for a stream
+//! to an agent's target.
 //!
 //! [`mesh_proto::routes`] has the state machines, and defines the terms. In short, a *row* states that a proxy, its
 //! *owner*, has a connection to an agent. Each peer is a *reader* that keeps a *copy* of the owner's rows. It receives
 //! a *snapshot* of all rows if necessary, and then *deltas*. A *head* names the owner's current state.
 //!
-//! This file does the I/O, on one stream for each direction and [`RouteKind`]:
+//! This file does the I/O, on one stream for each direction and [`RouteKind`]. The kinds are the routes to agents, and
+//! those to other clusters.
 //!
 //! | function | role | caller |
 //! |---|---|---|
@@ -69,7 +71,8 @@ enum RoutesError {
 }
 
 impl Peers {
-    /// Announces the state of the own routes by gossip. Never completes.
+    /// Announces the head of the own routes to agents by gossip. Never completes. The routes to clusters are few, and
+    /// have no head in gossip.
     pub(crate) async fn announce_routes(self: Arc<Self>) {
         let mut changes = self.directory.agent_routes.changes.watch();
         loop {
@@ -177,6 +180,7 @@ impl Peers {
         }
         stream.reader.skip_without_limit();
 
+        // Signals that gossip has delivered a new head.
         let mut announcements = routing.announcements.watch();
 
         // When gossip announced a head that the copy had not reached. The head is checked again after `LAG_MAX`.
@@ -221,8 +225,10 @@ impl Peers {
                 RoutesFrame::Rows(rows) => (names(&rows.rows), Vec::new()),
                 RoutesFrame::Snapshot(_) => Default::default(),
             };
+            // `applied` is the confirmation for the peer. It is `None` while the copy is incomplete, during a snapshot.
             let applied = routing.copies_mut().apply(&link.name, frame)?;
             if !added_agents.is_empty() {
+                // The file of offline agents also stores the agents at peers, and must be written again.
                 self.directory.absent.changes.notify();
             }
             for agent in added_agents {
@@ -238,6 +244,7 @@ impl Peers {
             }
 
             if let Some(applied) = applied {
+                // A starting proxy waits for complete copies before it is ready.
                 routing.copied.notify();
                 let frame = RoutesReaderFrame::Applied(applied);
                 stream
@@ -248,7 +255,8 @@ impl Peers {
         }
     }
 
-    /// Sends the own routes to a peer while its stream is open, and the connection is not replaced.
+    /// Sends the own routes to a peer while its stream is open, and the connection is not replaced. The caller has
+    /// already accepted the stream.
     pub(super) async fn serve_routes(
         &self,
         link: &PeerLink,
@@ -257,6 +265,7 @@ impl Peers {
         (send, recv): (SendStream, RecvStream),
     ) {
         let routing = self.directory.routes(kind);
+        // The cursor tracks what this reader has, beginning with the state of its copy in `open.have`.
         let cursor = routing.own().cursor(open.have);
         let reader = RouteReader::new(routing, cursor);
         let mut links = self.links.changes();
@@ -323,7 +332,8 @@ impl SnapshotLimiter {
     }
 }
 
-/// Records each state that the reader confirms to have applied, until the stream fails.
+/// Records each state that the reader confirms to have applied, until the stream fails. The registration of an agent
+/// waits for these confirmations, so that the agent is then reachable through every proxy.
 async fn read_confirmations(
     reader: &RouteReader<'_>,
     mut recv: RecvStream,

@@ -92,18 +92,21 @@ struct State {
     /// Whether the proxy has started without a usable list of followers. A source then cannot know whom to wait for,
     /// and waits until the deadline.
     lacks_followers: bool,
-    /// The id under which a source publishes snapshots in the lineage. It is drawn for the first change.
+    /// The id under which a source publishes snapshots in the lineage. It is drawn at random for the first snapshot
+    /// that the source publishes during this start.
     run: Option<u64>,
     /// Set while this proxy is a source, even a closed one.
     offer: Option<Offer>,
-    /// Whether a follower enforces `saved.deny`.
+    /// Whether a follower already enforces `saved.deny`, the deny list of the snapshot. The next refresh does so if
+    /// not.
     has_inherited: bool,
     /// Why a follower has rejected the last snapshot.
     rejection: Option<String>,
     fetch_error: Option<String>,
 }
 
-/// Reads the saved snapshot, and makes the config of a follower match it. Blocks.
+/// Reads the saved snapshot. At a follower, also replaces the shared files in `config` with the saved copy, if they
+/// differ. Returns `None` if there is no readable snapshot. `now` is in Unix seconds. Blocks.
 pub(crate) fn open_saved(config: &mut ProxySpec, now: i64) -> Option<SavedSnapshot> {
     let file = SavedSnapshot::path(config.state_dir.as_deref()?);
     let saved = SavedSnapshot::read(&file).inspect_err(|error| {
@@ -138,6 +141,8 @@ impl Snapshots {
     ) -> Self {
         let state = State {
             is_starting: true,
+            // The number 0 means that a source saved this state before it had published a snapshot. It may not have met
+            // its followers by then.
             lacks_followers: saved
                 .as_ref()
                 .is_none_or(|saved| saved.source.is_some() && saved.lineage.number() == 0),
@@ -163,6 +168,8 @@ impl Snapshots {
     pub(crate) async fn run(self: Arc<Self>) {
         let mut own = self.settings.changes();
         let mut peers = self.links.changes();
+        // The wait at the start can end when deny entries of peers come into force, and the list of followers shrinks
+        // when the operator makes this proxy forget one.
         let mut adopted = self.settings.adoption.denials.changes();
         let mut forgotten = self.history.changes.watch();
         let deadline = self.lifecycle.started + self.settings.config().join_deadline;
@@ -207,6 +214,8 @@ impl Snapshots {
 
     fn refresh_locked(&self, state: &mut State) {
         let config = self.settings.config();
+        // The arms are a follower, a source, and a proxy that is neither. `sharing.files` has the files that a source
+        // offers, but at a follower its copy, so `follow` decides first.
         let (source, closure) = match (&config.follow, &config.sharing.files) {
             (Some(source), _) => (Some(source), self.refresh_follower(state, source)),
             (None, Some(files)) => (Some(&self.settings.name), self.refresh_source(state, files)),
@@ -228,6 +237,7 @@ impl Snapshots {
             source: Some(source.clone()),
             lineage: state.saved.lineage.clone(),
             digest: state.saved.digest.clone(),
+            // At a source, this flag makes the report an offer, so a closed source offers nothing.
             is_current: closure.is_none() && state.saved.is_current,
             error: state.rejection.clone(),
             needs_restart: self.settings.last_reload.first_restart_keys(),
@@ -237,9 +247,10 @@ impl Snapshots {
             self.report.replace(report);
         }
 
+        // `set_closure` returns whether the closure has changed.
         if self.lifecycle.set_closure(closure) {
             // The empty edit raises the version of the config. Idle connections to targets are valid only for one
-            // version, and so are not reused.
+            // version, so a closed proxy cannot serve a request on one that it opened earlier.
             self.settings.config.edit(|_| {});
             if let Some(closure @ (Closure::NoCopy | Closure::Behind)) = closure {
                 tracing::warn!(target: LOG_TARGET, "{closure}");

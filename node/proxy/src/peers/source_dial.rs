@@ -21,15 +21,16 @@ use super::dial::{DialEndpoints, list};
 use super::maintain::LOG_TARGET;
 use crate::peers::history::PastPeer;
 
-/// The time between attempts. They overlap, because a handshake repeats its packets ever more slowly.
-/// `quic.handshake_timeout` ends each one.
+/// The time between attempts. A new one starts while earlier ones still run, because a handshake repeats its packets
+/// ever more slowly. `quic.handshake_timeout` ends each one.
 const INTERVAL: Duration = Duration::from_secs(2);
 
 /// The wait before the first attempt, in which the usual dials may succeed.
 const FIRST_DELAY: Duration = Duration::from_millis(250);
 
-/// How often a follower probes the connection to its source. A source that has lost its keys cannot reset its old
-/// connections, and unanswered gossip does not mark them as [silent](mesh_proto::silence), but unanswered probes do.
+/// How often a follower probes the connection to its source. A source that has restarted without its keys cannot send a
+/// stateless reset, so its old connections look open, and the follower would not dial. Unanswered gossip does not mark
+/// them as [silent](mesh_proto::silence), but unanswered probes do.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Peers {
@@ -42,10 +43,14 @@ impl Peers {
         let mut tasks = Tasks::new("connection to a peer");
         let mut config = self.settings.changes();
         let mut links = self.links.changes();
+        // The earliest time of the next attempt.
         let mut due = Instant::now() + FIRST_DELAY;
         let mut turn = 0_usize;
         let mut probe_at = Instant::now();
+        // The loop pauses while another process uses this proxy's name.
         while self.wait_until_active().await {
+            // Only a follower has a source, and only a source has followers. A peer is missing unless it has a
+            // connection that is not silent.
             let source = self.settings.config().follow.clone();
             let link = source.as_ref().and_then(|name| self.links.answering(name));
             let missing_source = source.filter(|_| link.is_none());
@@ -82,6 +87,7 @@ impl Peers {
                 () = sleep_until(probe_at), if link.is_some() => {}
             }
             if !is_any_missing {
+                // A peer may just have been lost. The usual dials get `FIRST_DELAY` to reach it, as at the start.
                 due = due.max(Instant::now() + FIRST_DELAY);
             }
         }

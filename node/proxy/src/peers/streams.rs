@@ -11,7 +11,8 @@
 //! | `Acme` | this proxy's report about the certificates of sites, which can include private keys |
 //! | `Read` | a report for the admin API ([`super::reads`]), or the shared config ([`super::snapshots`]) |
 //!
-//! Dials and reads hold a token of the connection (`_in_use`), which keeps a replaced connection open until they end.
+//! A *dial* is here a request for a stream to an agent's target, which the peer forwards for one of its clients. Dials
+//! and reads hold a token of the connection (`_in_use`), which keeps a replaced connection open until they end.
 
 use std::sync::Arc;
 
@@ -34,6 +35,7 @@ impl Peers {
         recv: RecvStream,
     ) {
         let who = format!("proxy:{}", link.name);
+        // `inbound` is the stream, which still has to be accepted (`opened`) or refused.
         let Some((mut inbound, opening)) = self
             .router
             .accept_frame::<PeerOpening>(who, send, recv)
@@ -49,6 +51,7 @@ impl Peers {
             }
             PeerOpening::Read(read) => {
                 let _in_use = link.connection.streams.token();
+                // `wants_keys` returns `None` unless the read requests the shared config.
                 if let Some(wants_keys) = snapshots::wants_keys(&read) {
                     return Box::pin(self.snapshots.serve(&link.name, inbound, wants_keys)).await;
                 }
@@ -77,6 +80,8 @@ impl Peers {
                 }
             }
             Open::Find(find) => {
+                // The connections are in the order in which a dial tries them. An *instance* is one process of the
+                // agent.
                 let mut connections = self.directory.connections.reachable(&find.agent);
                 connections.retain(|connection| {
                     find.instance()
@@ -84,6 +89,7 @@ impl Peers {
                 });
                 let mut opened = Opened::default();
                 if find.checks_path() {
+                    // Confirms the check below, because an earlier version would ignore the request for it.
                     opened = opened.with_checked_path();
                 }
 

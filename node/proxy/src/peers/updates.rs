@@ -39,13 +39,16 @@ struct OwnStateReporter<'a> {
     lists: ListSender,
     /// Whether the peer was asked to report the round-trip times to its agents.
     wants_round_trips: bool,
-    /// The versions of the config and of the adopted denials at the last look.
+    /// The versions of the config and of the adopted denials at the last call of [`Self::updates`]. *Adopted* denials
+    /// are the deny entries of other proxies that this one enforces: see [`super::adopter`].
     config_version: Option<u64>,
     denials_version: Option<u64>,
+    /// Signals changes of the membership, which include those of this proxy's own profile.
     members: Watcher,
     config: Watcher,
     denials: Watcher,
     access: Watcher,
+    /// Signals changes of this proxy's report about the [shared config](super::snapshots).
     snapshot: Watcher,
 }
 
@@ -78,14 +81,16 @@ impl OwnStateReporter<'_> {
             &mut self.denials_version,
             peers.settings.adoption.denials.version(),
         );
+        // This proxy needs the round-trip times only while a site or a port has `prefer = "near"`.
         if is_config_new && peers.settings.config().prefers_near_agents() != self.wants_round_trips
         {
             self.wants_round_trips = !self.wants_round_trips;
             updates.push(PeerUpdate::WantsRoundTrips(self.wants_round_trips));
         }
 
-        // The relayed entries are also read before the deny list and sent after it. If an entry has moved from them to
-        // the deny list, the peer thus never lacks it in both.
+        // The relayed entries are those that a proxy passes on beside its own deny list. They too are read before the
+        // deny list and sent after it. If an entry has moved from them to the deny list, the peer thus never lacks it
+        // in both.
         let relayed = (is_config_new || are_denials_new)
             .then(|| peers.entries_to_relay(&self.link.name))
             .flatten();
@@ -102,6 +107,7 @@ impl OwnStateReporter<'_> {
         }
 
         let digests = peers.own_digests();
+        // Only the proxy that has dialled the connection has `dialled`, and replaces the connection.
         if let Some(certificates) = &self.link.dialled {
             // If this proxy has a new certificate, this marks the connection for replacement.
             certificates.check_own(digests.certificate);
@@ -127,7 +133,11 @@ fn is_new(seen: &mut Option<u64>, version: u64) -> bool {
 }
 
 impl Peers {
-    /// Sends the peer each change since the hello, which had `sent_profile` and `sent_digests`. Ends with the connection.
+    /// Sends the peer each change since the hello, which had `sent_profile` and `sent_digests`. Ends with the
+    /// connection.
+    ///
+    /// With `is_compared`, the changes include the summary of the access rules. The receiving task sets `dead` when the
+    /// peer must be notified that it is considered dead, or that its name has a later start.
     pub(super) async fn send_updates(
         self: Arc<Self>,
         link: Arc<PeerLink>,
@@ -198,6 +208,7 @@ impl Peers {
             return None;
         }
         let (epoch, revision) = (*dead.borrow_and_update())?;
+        // The epoch identifies a start. One above that of the link belongs to a later start of the peer's name.
         Some(PeerFrame::TakenForDead(if epoch > link.epoch {
             TakenForDead::later_start(epoch, self.membership.state(&link.name))
         } else {
@@ -235,6 +246,7 @@ impl Peers {
                 }
             }
             PeerUpdate::SnapshotReport(json) => {
+                // An invalid report counts as that of a proxy that shares no config.
                 let report = serde_json::from_slice(&json).unwrap_or_default();
                 self.links.set_snapshot_report(link, report);
             }
@@ -252,9 +264,13 @@ impl Peers {
                 let is_cloned = !processes.is_empty();
                 link.clones.set(agent.clone(), processes);
                 if is_cloned {
+                    // Several processes use the agent's identity, so its connections here check for such clones at
+                    // once.
                     self.directory.suspect_clones(&agent);
                 }
             }
+            // The config of these agents has changed, so earlier answers to dials may be outdated. An empty list means
+            // that any agent may have changed.
             PeerUpdate::Reconfigured(agents) if agents.is_empty() => {
                 self.directory.changes.notify_all();
             }

@@ -35,7 +35,8 @@ use super::{AcceptedRequest, NodeSocket, WebSocketResult, WebSocketServer};
 use crate::context::lifecycle::Phase;
 use crate::listen::accept::{AuthenticatedClient, QuicAcceptor};
 
-/// Owns the endpoint of a QUIC connection. Dropping it closes the connection and invalidates its token.
+/// Owns the endpoint of a QUIC connection. Dropping it ends the connection at once and invalidates its token.
+/// [`Self::close`] notifies the client first.
 struct EndpointGuard<'a> {
     server: &'a WebSocketServer,
     token: ConnectionToken,
@@ -74,6 +75,7 @@ impl WebSocketServer {
         let establish = Box::pin(self.establish(&acceptor, node, pending));
         let established = tokio::select! {
             biased;
+            // The proxy has finished its drain, and ends.
             () = self.lifecycle.cut.cancelled() => return,
             () = evicted.cancelled() => Err(WebSocketResult::Evicted),
             result = tokio::time::timeout(self.settings.handshake_timeout(), establish) => {
@@ -90,6 +92,7 @@ impl WebSocketServer {
         // up the limit that they share with UDP clients.
         if let Some(_slot) = acceptor.admit(remote) {
             self.count(WebSocketResult::Opened);
+            // From now on, the connection survives a broken WebSocket, and its token lets the client attach a new one.
             guard.carrier.await_replacements(&client.connection);
             self.endpoints().insert(guard.token, guard.carrier.clone());
             acceptor.serve(client).await;
@@ -118,6 +121,7 @@ impl WebSocketServer {
         node: NodeSocket,
         mut pending: PendingGuard,
     ) -> Result<Option<(EndpointGuard<'_>, AuthenticatedClient)>, WebSocketResult> {
+        // `request` is set if an ingress has already answered the upgrade.
         let upgraded = match node.request {
             Some(request) => Some((request, node.socket)),
             None => Box::pin(self.upgrade(node.socket, node.remote, &mut pending))
@@ -128,15 +132,18 @@ impl WebSocketServer {
             return Ok(None);
         };
 
+        // This is the `X-Forwarded-For` header. Any client can set it, so only the log uses it.
         Span::current().record("claimed_remote", request.claimed_remote);
         socket.tune_for_quic();
         let websocket = WebSocket::new(socket, Role::Server);
+        // Step 2. The task that serves that QUIC connection continues on the new WebSocket.
         if let Some(carrier) = request.resumes {
             carrier.replace(websocket);
             self.count(WebSocketResult::Resumed);
             return Ok(None);
         }
 
+        // Waits for the limit on the rate of handshakes, unless the TLS handshake has already done so.
         pending.take_turn().await;
         let config = ServerConfigs::clone(&self.quic.now());
         let runtime = self.env.network.quic_runtime();
@@ -188,6 +195,7 @@ impl WebSocketServer {
             ));
         }
 
+        // Stays empty if no request arrives, and holds `None` if the request was rejected.
         let answered = OnceLock::new();
         let service = service_fn(|mut request| {
             let (response, accepted) = self.answer(&mut request, remote);
@@ -212,6 +220,7 @@ impl WebSocketServer {
         let upgraded = (&mut request.upgrade)
             .await
             .map_err(std::io::Error::other)?;
+        // Take the socket back from hyper, together with the bytes that hyper has read beyond the request.
         let parts = upgraded
             .downcast::<TokioIo<Box<dyn Socket>>>()
             .map_err(|_| std::io::ErrorKind::InvalidData)?;

@@ -39,7 +39,8 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 pub(super) struct PendingConnections {
     connections_max: usize,
     rate: HandshakeRate,
-    /// The queue for the rate. It has at most one connection of each source, so that sources take turns.
+    /// The queue for the rate: a semaphore with one permit, which serves its waiters in order. It has at most one
+    /// connection of each source, so that sources take turns.
     queue: Semaphore,
     table: Mutex<Table>,
 }
@@ -137,6 +138,8 @@ impl PendingConnections {
 impl Table {
     /// Evicts the connection with the lowest rank among the sources that have the most connections.
     fn evict(&mut self) {
+        // Each source offers its lowest rank. `Reverse` makes `min` choose the source with the most connections, and
+        // the rank decides between equal sources.
         let candidates = self.sources.iter().filter_map(|(address, source)| {
             let (rank, _) = source.connections.first_key_value()?;
             Some((Reverse(source.connections.len()), *rank, *address))
@@ -145,6 +148,7 @@ impl Table {
             && let Some(connection) = self.remove(remote, rank)
         {
             connection.cancel();
+            // `unreported` counts the earlier evictions since the last warning.
             if let Some(unreported) = self.warnings.record((), Instant::now()) {
                 tracing::warn!(target: LOG_TARGET, closed = unreported + 1, %remote, "too many unauthenticated TCP connections: closed some");
             }
@@ -176,6 +180,8 @@ impl PendingGuard {
         if self.rank.has_started {
             return;
         }
+        // Wait to be the first of this source, then the first of all sources, and then for the rate. Both permits are
+        // released on return.
         let _first_of_source = self.source_queue.acquire().await;
         let _first = self.all.queue.acquire().await;
         self.all.rate.wait().await;

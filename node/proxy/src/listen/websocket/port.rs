@@ -37,7 +37,8 @@ pub(crate) struct WebSocketPort {
 struct PortState {
     /// A stream, so that a reload can close the listener while an accept waits.
     listener: Option<BoxStream<'static, AcceptResult>>,
-    /// The listener was closed for an ingress, and [`WebSocketPort::ingresses_replaced`] has not handled that yet.
+    /// The listener was closed for an ingress, and [`WebSocketPort::ingresses_replaced`] has not yet decided whether to
+    /// warn of that.
     is_displaced: bool,
     /// An ingress has closed its listener on this port, so the next accept tries to bind the port.
     is_vacated: bool,
@@ -86,6 +87,7 @@ impl WebSocketPort {
                 .as_mut()
                 .map(|listener| listener.poll_next_unpin(cx))
             {
+                // The stream never ends. Without a listener, `state.acceptor` wakes this task when the port is vacated.
                 Some(Poll::Ready(Some(accepted))) => Poll::Ready(accepted),
                 _ => Poll::Pending,
             }
@@ -103,7 +105,8 @@ impl WebSocketPort {
             return self.network.listen(address);
         }
 
-        // The guard takes the lock when it is dropped. It is declared first, so that an error releases the lock before.
+        // `guard` takes the lock when it is dropped. It is declared before `state`, so that an error releases the lock
+        // first, and does not deadlock. After such an error, the guard lets the proxy bind its own listener again.
         let guard = VacateGuard(self.clone());
         let mut state = self.state();
         let listener = match self.network.listen(address) {
@@ -120,13 +123,15 @@ impl WebSocketPort {
         }))
     }
 
-    /// Warns if a reload has given the port to an ingress, and no ingress accepts nodes.
+    /// Warns if a reload has given the port to an ingress, and no ingress accepts the WebSockets of nodes in place of
+    /// the closed listener (`accepts_nodes`). Call it after each replacement of the ingresses.
     pub(crate) fn ingresses_replaced(&self, accepts_nodes: bool) {
         if std::mem::take(&mut self.state().is_displaced) && !accepts_nodes {
             self.warn_unbound(&io::ErrorKind::AddrInUse.into());
         }
     }
 
+    /// Warns that the proxy runs without its own listener, because `error` prevents it from binding the port.
     pub(super) fn warn_unbound(&self, error: &io::Error) {
         let Some(address) = self.address else { return };
         let why = if error.kind() == io::ErrorKind::AddrInUse {

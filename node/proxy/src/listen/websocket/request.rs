@@ -1,7 +1,7 @@
 //! Checks the HTTP request with which a node opens a WebSocket for QUIC, and builds the response.
 //!
-//! The proxy's own listener and the HTTP ingresses both call [`WebSocketServer::answer`]. The first matching row
-//! applies:
+//! The proxy's own listener and the HTTP *ingresses*, the listeners for the visitors of sites, both call
+//! [`WebSocketServer::answer`]. The first matching row applies:
 //!
 //! | request | status |
 //! |---|---|
@@ -52,7 +52,8 @@ pub(crate) struct AcceptedRequest {
     pub(super) claimed_remote: Option<String>,
 }
 
-/// Returns whether a request to an ingress comes from a node.
+/// Returns whether a request to an ingress comes from a node. The path must match exactly, because all other paths
+/// belong to the sites.
 pub(crate) fn is_from_node<B>(request: &Request<B>) -> bool {
     request.uri().path() == PATH && lists(request, header::SEC_WEBSOCKET_PROTOCOL, SUBPROTOCOL)
 }
@@ -106,6 +107,7 @@ impl WebSocketServer {
                 )
             }
             Err((status, text)) => {
+                // `result` is the label in the metrics, and `extra` is a further header of the response.
                 let (result, extra) = match status {
                     StatusCode::GONE => {
                         let name = HeaderName::from_static(PROXY_HEADER);
@@ -154,6 +156,8 @@ impl WebSocketServer {
                 "browsers cannot connect here: nodes send no Origin header",
             ));
         }
+        // The proxy's own listener accepts any prefix, which a load balancer may leave in the path. An ingress has
+        // already required the exact path, in `is_from_node`.
         if !request.uri().path().ends_with(PATH) {
             return Err((StatusCode::NOT_FOUND, "not found"));
         }

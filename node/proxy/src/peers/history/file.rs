@@ -1,8 +1,9 @@
 //! The format of `history.json` in `proxy.state_dir`: the peers and the entrances that a proxy has had.
 //!
-//! An *entrance* is something that one proxy may have alone, such as a host name or a published port. Gossip forgets a
-//! stopped proxy after minutes, and the config does not show a removed site, but either can bring removed access back.
-//! `peers/history.rs` updates and writes the file while the proxy runs.
+//! An *entrance* is a way into the mesh that need not exist at every proxy, such as a host name or a published port.
+//! The config does not show a removed entrance, and gossip forgets a stopped proxy after minutes. The file keeps both,
+//! because a proxy with old files can bring removed access back. `peers/history.rs` updates and writes the file while
+//! the proxy runs.
 
 use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
@@ -35,8 +36,9 @@ pub struct PastPeer {
     pub name: NodeName,
     /// The addresses at which other proxies dial it.
     pub addresses: Vec<String>,
-    /// Whether the peer has a version that adds a line to its deny list for each time of `issued-before`, and expects
-    /// the same of its peers.
+    /// Whether the peer has an earlier version, which adds a line to its deny list for each new time of an
+    /// `issued-before` entry. While any recorded peer does, this proxy also adds a line instead of changing the time,
+    /// so that the lists stay equal.
     pub appends_denials: bool,
 }
 

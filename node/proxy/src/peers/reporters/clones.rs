@@ -13,6 +13,7 @@ use crate::directory::clones::{Addresses, OwnClones};
 
 /// The clones that this proxy has reported to one peer.
 pub(super) struct CloneReporter<'a> {
+    /// The addresses of the processes here, for each agent that has clones.
     clones: &'a OwnClones,
     changes: Watcher,
     reported: BTreeMap<AgentName, Addresses>,

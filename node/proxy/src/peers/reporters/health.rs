@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use crate::directory::agent_connection::AgentConnections;
 
-/// How often the listed agents are checked for a process that has left or was replaced.
+/// How often the agents in [`HealthReporter::listed`] are checked for a process that has left or was replaced.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The services that this proxy has reported to one peer.
@@ -57,11 +57,13 @@ impl<'a> HealthReporter<'a> {
     fn change_of(&mut self, agent: AgentName) -> Option<PeerUpdate> {
         let connections = self.connections.reachable(&agent);
 
-        // Report the services of the first connection, because a dial reaches that one.
+        // Each process of the agent has its own connection. Report the services of the first one, because a request for
+        // a stream reaches that one.
         let failing = connections
             .first()
             .map_or_else(Vec::new, |connection| connection.failing());
         let reported = self.listed.remove(&agent).unwrap_or_default();
+        // The agent stays listed if only another process has failures, because that process may become the first.
         if !failing.is_empty()
             || connections
                 .iter()

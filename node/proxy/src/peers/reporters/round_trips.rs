@@ -1,8 +1,9 @@
 //! Reports to a peer the round-trip time from this proxy to each of its agents.
 //!
-//! A peer with a site or port that prefers near agents cannot measure that part of the path itself, and requests these
-//! reports. Other peers get none. Only changes are sent, and an agent without a report counts as 0 ms.
-//! [`super::AgentReporters`] has one [`RoundTripReporter`] for each connection to a peer.
+//! A peer can prefer near agents for a site or a published port (`prefer = "near"`). It cannot measure the path from
+//! this proxy to an agent itself, and requests these reports. Other peers get none. Only changes are sent, and an agent
+//! without a report counts as 0 ms. [`super::AgentReporters`] has one [`RoundTripReporter`] for each connection to a
+//! peer.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -16,7 +17,7 @@ use tokio::time::Instant;
 use crate::directory::agent_connection::AgentConnections;
 use crate::directory::round_trips::RoundTrips;
 
-/// The shortest time between two passes over the agents.
+/// The shortest time between two *passes*, each of which reads the round-trip times of all agents.
 const PASS_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Each agent adds this to the interval, which bounds the work for one peer.
@@ -36,6 +37,7 @@ pub(super) struct RoundTripReporter<'a> {
 }
 
 impl<'a> RoundTripReporter<'a> {
+    /// Creates the reporter. `peer` belongs to the connection to the peer, and shows whether the peer requests reports.
     pub(super) fn new(connections: &'a AgentConnections, peer: &RoundTrips) -> Self {
         Self {
             connections,
@@ -78,6 +80,8 @@ impl<'a> RoundTripReporter<'a> {
         });
 
         for agent in names.iter().map(AgentName::from) {
+            // Of an agent's connections, new streams use the first one. Its minimum round-trip time shows the distance
+            // without the delay of queues.
             let Some(connection) = self.connections.live(&agent).into_iter().next() else {
                 continue;
             };

@@ -1,9 +1,9 @@
 //! Reports to a peer which agents are silent here, so that its dials and streams need not wait for them.
 //!
 //! An agent is [*silent*](mesh_proto::silence) if none of its connections to this proxy answers probes. The peer cannot
-//! notice that, because its own connection to this proxy still works. The directory announces the start of a silence,
-//! and this file polls for its end. [`super::AgentReporters`] has one [`SilenceReporter`] for each connection to a
-//! peer.
+//! notice that, because its own connection to this proxy still works. The [`AgentDirectory`] announces the start of a
+//! silence, but only if streams or *dials* (requests for new streams) wait for that agent. This file polls for the end
+//! of the silence. [`super::AgentReporters`] has one [`SilenceReporter`] for each connection to a peer.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use crate::directory::AgentDirectory;
 
-/// How often the listed agents are checked for the end of their silence.
+/// How often the agents that were reported as silent are checked for the end of their silence.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The agents that this proxy has reported to one peer.
@@ -39,7 +39,7 @@ impl<'a> SilenceReporter<'a> {
     }
 
     /// Recovers from an overflow of `suspects`. The lost names are unknown, so this returns all agents that have
-    /// streams.
+    /// streams as suspects. The silence of an idle agent delays no stream.
     fn after_lag(&mut self) -> Vec<AgentName> {
         self.suspects = self.suspects.resubscribe();
         let connections = self.directory.connections.all().into_iter();

@@ -1,5 +1,8 @@
-//! The rules of a follower, the proxy that copies the config of a source. [`crate::peers::snapshots`] defines the
-//! terms.
+//! The rules of a follower, the proxy that copies the config of a source.
+//!
+//! A *snapshot* is one version of that config, and a follower's *copy* is the files in force there. The *lineage* is a
+//! snapshot's ancestry, and *covers* another lineage if it equals it or descends from it. [`crate::peers::snapshots`]
+//! has the state, and defines the other terms.
 //!
 //! A follower takes each snapshot of its source that descends from its own, so it never returns to an older config.
 //! `start/follow.rs` calls these methods in order:
@@ -32,11 +35,12 @@ impl Snapshots {
     pub(super) fn refresh_follower(&self, state: &mut State, source: &NodeName) -> Option<Closure> {
         state.offer = None;
         if state.saved.source.as_ref() == Some(&self.settings.name) {
-            // This proxy was a source itself. The operator has chosen the other source, which would stop admitting
-            // clients if this proxy reported changes that it lacks.
+            // This proxy was a source itself, and discards its snapshot. The operator has chosen the other source,
+            // which would stop admitting clients if this proxy reported changes that it lacks.
             state.saved = SavedSnapshot::default();
             self.changes.notify();
         }
+        // Once after each change of the saved snapshot, and when this proxy becomes a follower.
         if !std::mem::replace(&mut state.has_inherited, true) {
             self.inherit(self.denials_of(&state.saved));
         }
@@ -98,7 +102,8 @@ impl Snapshots {
         report.is_offer_of(source).then_some((link, report))
     }
 
-    /// Like [`Self::offered`], if this follower should apply that snapshot and has not.
+    /// Like [`Self::offered`], if this follower should apply that snapshot and has not. That includes one that it has
+    /// rejected, but none that lacks changes which this follower has.
     pub(crate) fn wanted(&self) -> Option<(Arc<PeerLink>, Arc<SnapshotReport>)> {
         let (link, report) = self.offered(self.settings.config().follow.as_ref()?)?;
         let saved = &self.state.lock().saved;
@@ -117,7 +122,8 @@ impl Snapshots {
         self.state.lock().saved.copy.clone()
     }
 
-    /// Enforces the new denials of a snapshot before its files can grant anything.
+    /// Enforces the new denials of a snapshot before its files can grant anything. The earlier denials stay in force
+    /// until [`Self::record`], because the earlier files still are.
     pub(crate) fn add_denials(&self, snapshot: &SavedSnapshot) {
         let mut list = self.denials_of(snapshot);
         list.entries
@@ -155,6 +161,7 @@ impl Snapshots {
             }
         }
 
+        // `lineage` is that of the last snapshot received, and `applied` is that of the files in force.
         snapshot.is_current = rejection.is_none();
         snapshot.applied = if snapshot.is_current {
             snapshot.lineage.clone()
@@ -172,7 +179,8 @@ impl Snapshots {
         self.refresh_locked(&mut state);
     }
 
-    /// Lets a follower start although it cannot use its saved copy, so that a later snapshot can correct that.
+    /// Drops the saved copy if a starting follower cannot use it, for example because a port is in use. The follower
+    /// can then start without a copy, and a later snapshot can correct the `error`.
     pub(crate) fn reject_saved(&self, error: String) {
         tracing::error!(target: LOG_TARGET, error, "cannot start with the saved copy; waiting for a snapshot of the source");
         let mut state = self.state.lock();

@@ -1,7 +1,8 @@
 //! Describes the shared config for the admin API: its state, and the problems that need an operator.
 //!
-//! A *source* publishes *snapshots* of its config, and each *follower* serves with a *copy* of the files.
-//! [`crate::peers::snapshots`] defines these terms, and has the state. The files in `report/` call the methods here.
+//! A *source* publishes *snapshots* of its config, and each *follower* serves with a *copy* of the files. Both send
+//! their peers a *report* about their last snapshot, with its ancestry, the *lineage*. A *closure* is a reason to admit
+//! no clients. [`crate::peers::snapshots`] has the state. The files in `report/` call the methods here.
 
 use mesh_config::api::admin_api::{KnownKind, Problem, SharedConfig};
 use mesh_config::snapshot::SavedSnapshot;
@@ -29,6 +30,7 @@ impl Snapshots {
         let peers = reports
             .map(|(peer, report)| (peer.to_string(), report.is_offer_of(&peer)))
             .collect();
+        // The own report names no source if this proxy is neither a source nor a follower.
         let Some(source) = self.report.now().source.clone() else {
             return SharedConfig {
                 peers,
@@ -36,6 +38,7 @@ impl Snapshots {
             };
         };
 
+        // A source has its files in its offer, and a follower in its copy.
         let files = state
             .offer
             .as_ref()
@@ -96,10 +99,12 @@ impl Snapshots {
     /// may still serve clients with an old config, behind a network partition.
     pub(crate) fn lost_followers(&self, membership: &SharedMembership) -> Option<Problem> {
         let mut members = membership.members();
+        // A member that left less than `TOLERANCE` ago may only be restarting, so it still counts as present.
         members.retain(|member| {
             member.state != MemberState::Left || membership.age(member.since) < TOLERANCE
         });
         let state = self.state.lock();
+        // Only a source has an offer. One that starts has not had the time to meet its followers.
         if state.offer.is_none() || state.is_starting {
             return None;
         }
@@ -114,7 +119,7 @@ impl Snapshots {
         ))
     }
 
-    /// Finds the reason why changes do not reach a follower.
+    /// Finds the reason why changes of `source` do not reach this follower. Returns `None` if no obstacle is known.
     fn cut_off(&self, state: &State, source: &NodeName) -> Option<Finding> {
         let (why, remedy) = match self.links.best(source).map(|link| link.snapshot_report()) {
             None => (
@@ -127,6 +132,7 @@ impl Snapshots {
                 "offers no config".to_owned(),
                 "set proxy.serve_config there, which may need an upgrade, or correct proxy.follow here",
             ),
+            // The source admits no clients itself, or its snapshot does not descend from the one here.
             Some(Some(report))
                 if !report.is_current || !report.lineage.covers(&state.saved.lineage) =>
             {
@@ -135,6 +141,7 @@ impl Snapshots {
                     "run `mesh status` on its host",
                 )
             }
+            // The source offers a usable snapshot, so there is a problem only if the last fetch has failed.
             Some(Some(_)) => (
                 format!(
                     "has not delivered its snapshot ({})",
@@ -168,6 +175,7 @@ fn rejected(state: &State, source: &NodeName) -> Option<Finding> {
 }
 
 /// Reports that this source lacks changes that followers have, and names the follower with the newest copy.
+/// `saved.ahead` lists those followers.
 fn behind(saved: &SavedSnapshot, reports: &Reports) -> Option<Finding> {
     let newest = saved
         .ahead
@@ -186,7 +194,8 @@ fn behind(saved: &SavedSnapshot, reports: &Reports) -> Option<Finding> {
     ))
 }
 
-/// Finds the proxies that once had the same source as this one, and now have another.
+/// Finds the peers that once had the same source as this proxy, which their related lineage shows, and now have
+/// another.
 fn other_sources(saved: &SavedSnapshot, reports: &Reports) -> Option<Finding> {
     let split = reports.iter().filter(|(_, report)| {
         report.source != saved.source && report.lineage.is_related(&saved.lineage)

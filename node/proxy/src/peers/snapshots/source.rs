@@ -1,5 +1,8 @@
-//! The rules of a source, the proxy that shares its config with followers. [`crate::peers::snapshots`] defines the
-//! terms.
+//! The rules of a source, the proxy that shares its config with followers.
+//!
+//! A *snapshot* is one version of that config. Its *lineage* is its ancestry, and *covers* another lineage if it equals
+//! it or descends from it. Each follower sends a *report* with the lineage of its last snapshot.
+//! [`crate::peers::snapshots`] has the state, and defines the other terms.
 //!
 //! A source publishes a new snapshot whenever its files or its deny list change. But a source that was restored from a
 //! backup has old files, which could bring back access that was removed. It therefore waits for the reports of its
@@ -32,7 +35,8 @@ pub(super) struct Offer {
     pub(super) deny: Arc<DenyList>,
     /// Identifies the files together with the deny list.
     digest: String,
-    /// The published snapshot without and with private keys, once a follower has requested it.
+    /// The published snapshot as JSON, once a follower has requested it: without private keys at index 0, and with them
+    /// at index 1.
     pub(super) encoded: [Option<Bytes>; 2],
 }
 
@@ -55,8 +59,9 @@ impl Snapshots {
             self.become_source(state);
         }
 
-        // In the first call as a source, add the saved denials of other proxies to the own deny list. They remain in
-        // the saved snapshot until the file of the deny list has them.
+        // At a source, `saved.deny` has only the denials that it has taken over from other proxies. In the first call
+        // as a source, which finds no offer yet, add them to the own deny list. They remain in `saved.deny` until the
+        // file of the deny list has them.
         if state.offer.is_none() {
             self.merge_denials(&state.saved);
             self.end_following(state);
@@ -84,6 +89,8 @@ impl Snapshots {
         let reports = self.reports();
         let saved = &mut state.saved;
         self.record_followers(saved, &reports, &offer.digest);
+        // The start ends when each follower has sent its report, and its denials are in force here. A source that has
+        // lost its list of followers waits until `proxy.join_deadline` instead.
         let has_answered = |peer: &NodeName| reports.contains_key(peer) && self.has_adopted(peer);
         state.is_starting = state.is_starting
             && (state.lacks_followers || !saved.followers.iter().all(has_answered));
@@ -99,6 +106,8 @@ impl Snapshots {
                 reports.contains_key(follower) || known.iter().any(|peer| peer.name == *follower)
             });
 
+            // Publish: the lineage gets the next number, under the random id (`run`) of this start. The followers learn
+            // of it from the next report of this proxy.
             if saved.digest != offer.digest {
                 saved.lineage.advance(
                     *state
@@ -119,9 +128,10 @@ impl Snapshots {
     }
 
     /// Returns the followers of a source with their last addresses, without those that were forgotten or denied. For a
-    /// source that has lost its list of followers, each former peer may be one.
+    /// source that has lost its list of followers, each former peer may be one. `peers/source_dial.rs` dials them.
     pub(in crate::peers) fn remembered_followers(&self) -> Vec<PastPeer> {
         let state = self.state.lock();
+        // This proxy is no source.
         if state.offer.is_none() {
             return Vec::new();
         }
@@ -132,8 +142,8 @@ impl Snapshots {
         peers
     }
 
-    /// Whether the denials of a follower are in force here, apart from those that name a proxy. Another task adopts
-    /// them: see `peers/adopter.rs`.
+    /// Whether the denials of a follower are in force here, apart from those that name a proxy, which are never
+    /// adopted. Another task adopts the others: see `peers/adopter.rs`.
     fn has_adopted(&self, peer: &NodeName) -> bool {
         let Some(link) = self.links.best(peer) else {
             return false;
@@ -154,6 +164,7 @@ impl Snapshots {
         state.run = None;
         state.saved = SavedSnapshot {
             source: Some(self.settings.name.clone()),
+            // The lineage of the files in force, which is older than `former.lineage` after a rejected snapshot.
             lineage: former.applied,
             deny: former.deny,
             is_current: true,
@@ -182,6 +193,7 @@ impl Snapshots {
                 Ok(_) | Err(_) => {}
             }
 
+            // Only a follower with a snapshot that this source does not know can be ahead.
             if !follows || saved.lineage.covers(&report.lineage) {
                 continue;
             }
@@ -224,6 +236,7 @@ impl Snapshots {
                 state.saved.deny = all.to_text();
                 state.saved.lineage.merge(&lineage);
             }
+            // Makes the refresh below publish a snapshot, which descends from the merged lineages.
             state.saved.digest.clear();
         }
         self.merge_denials(&state.saved);
@@ -234,6 +247,7 @@ impl Snapshots {
 
     /// Describes for the admin API whether each follower has applied the last snapshot.
     pub(super) fn followers(&self, saved: &SavedSnapshot) -> Vec<Follower> {
+        // A closed source may have changes that it has not published, so no follower counts as up to date.
         let is_published = self.lifecycle.closure().is_none();
         let describe = |name: &NodeName| {
             let link = self

@@ -1,4 +1,5 @@
-//! Sends and fetches a snapshot of the shared config. [`crate::peers::snapshots`] defines the terms.
+//! Sends and fetches a *snapshot*, one version of the config that a *source* shares with its *followers*.
+//! [`crate::peers::snapshots`] has the state, and defines the other terms.
 //!
 //! A snapshot can be far larger than a frame, so it is not sent on the control stream. It is the answer to a
 //! [read](crate::peers::reads), a query on a stream of its own. Usually a follower fetches from its source
@@ -25,10 +26,10 @@ use crate::directory::peer_links::PeerLink;
 use crate::peers::reads::{self, ReadError, ReadLimits};
 use crate::router::InboundStream;
 
-/// The queries for a snapshot without and with private keys.
+/// The queries for a snapshot, as JSON: without private keys at index 0, and with them at index 1.
 const QUERIES: [&str; 2] = [r#""snapshot""#, r#""snapshot_with_keys""#];
 
-/// The limit for a whole transfer. All followers fetch at once, over one uplink.
+/// The limit for a whole transfer. It is long, because all followers fetch at once, over the uplink of the source.
 const DEADLINE: Duration = Duration::from_secs(300);
 
 const LIMITS: ReadLimits = ReadLimits {
@@ -36,8 +37,8 @@ const LIMITS: ReadLimits = ReadLimits {
     bytes_max: SNAPSHOT_BYTES_MAX,
 };
 
-/// Returns whether a request for a snapshot includes private keys. Returns `None` if `read` has another query, or is
-/// made on behalf of a user.
+/// Recognizes a request for a snapshot, and returns whether it includes private keys. Returns `None` if `read` has
+/// another query, or is made on behalf of a user, who must not receive a snapshot.
 pub(in crate::peers) fn wants_keys(read: &PeerRead) -> Option<bool> {
     let index = QUERIES.iter().position(|query| *query == read.query)?;
     read.caller.is_empty().then_some(index == 1)
@@ -80,12 +81,14 @@ impl Snapshots {
             return encode(state.saved.clone());
         }
 
+        // Only a source has an offer. It caches the JSON there, because all followers request the same snapshot.
         let offer = state
             .offer
             .as_mut()
             .filter(|_| self.lifecycle.closure().is_none())?;
         let encoded = &mut offer.encoded[usize::from(has_keys)];
         if encoded.is_none() {
+            // A source saves neither its files nor its whole deny list, so both come from the offer.
             *encoded = encode(SavedSnapshot {
                 version: env!("CARGO_PKG_VERSION").into(),
                 deny: offer.deny.to_text(),
@@ -119,11 +122,13 @@ impl Snapshots {
             Box::pin(reads::read(link, &opening, &budget, LIMITS)),
         )
         .await;
-        Ok(answer.map_err(|_| ReadError::Silent)??.0)
+        let (json, _permit) = answer.map_err(|_| ReadError::Silent)??;
+        Ok(json)
     }
 
-    /// Fetches the copy of the follower `peer`, and saves it in the state directory for `mesh config recover`. Fails if
-    /// another follower that is ahead of this source has a newer copy.
+    /// Fetches the copy of the follower `peer`, that is, the shared files in force there, and saves it in the state
+    /// directory for `mesh config recover`. Fails if this proxy is no source, or if another follower with changes that
+    /// this source lacks (`ahead`) has a newer copy.
     pub(crate) async fn save_copy_of(&self, peer: &str) -> Result<(), String> {
         let config = self.settings.config();
         let state_dir = config
@@ -154,6 +159,7 @@ impl Snapshots {
             .map_err(|error| format!("cannot fetch the copy of {peer}: {error}"))?;
         let file = path.clone();
         let write = move || {
+            // Parse only to validate, so that an invalid answer does not replace the file.
             SavedSnapshot::from_json(&json)?;
             state_dir::replace(&file, &json).map_err(io::Error::other)
         };
