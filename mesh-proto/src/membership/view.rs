@@ -8,8 +8,12 @@
 //! A change of a member takes two steps: `engine.apply` passes it to foca, and `process_effects` then sends foca's
 //! packets and calls `sync_view`.
 //!
-//! An identity ([`ProfileId`]) consists of a name, an *epoch*, which numbers the starts of a proxy, and a *revision*,
-//! which numbers the profiles of one start. A member refutes a suspicion by raising its *incarnation*.
+//! A *profile* is what a proxy states about itself, such as its addresses. Its identity ([`ProfileId`]) consists of a
+//! name, an *epoch*, which numbers the starts of a proxy, and a *revision*, which numbers the profiles of one start. A
+//! member refutes a suspicion by raising its *incarnation*.
+//!
+//! A proxy is *superseded* when another process uses its name. It then takes no part in the gossip, as after it has
+//! left. `Membership::silence` is set in both cases.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +27,7 @@ use crate::time::Time;
 use crate::wire::{MemberState, MemberUpdate, Profile, ProfileId};
 
 /// A suspicion that other proxies have reported lasts this many times `Settings::suspicion`. The proxy that noticed the
-/// failure waits only once that long, so its report of the death usually arrives first.
+/// failure waits for just one `Settings::suspicion`, so its report of the death usually arrives first.
 const REPORTED_FACTOR: u32 = 2;
 
 /// The packets of a suspect can extend a suspicion to this many times `Settings::suspicion`.
@@ -64,8 +68,8 @@ impl KnownMember {
     /// The answer to a peer whose profile is dead or conflicts with this entry: the peer must take a revision above the
     /// one in the answer.
     ///
-    /// That revision is this entry's plus `ahead`. If it is higher than the peer's own, the peer also counts it as a
-    /// sign that another process uses its name.
+    /// The answer has this entry's revision plus `ahead`. A peer that receives a revision above its own also concludes
+    /// that another process may use its name.
     fn dead(&self, ahead: u32) -> PeerAdmission {
         PeerAdmission::Dead {
             epoch: self.profile.epoch,
@@ -190,10 +194,10 @@ impl Membership {
         self.suspicions = suspicions.collect();
     }
 
-    /// Handles foca's request for a timer that concerns one member. It runs when foca requests the timer, and the timer
-    /// itself is never started.
+    /// Marks a suspicion as this proxy's own if `timer` shows that its probe of that member has failed.
     ///
-    /// foca requests `ChangeSuspectToDown` when this proxy's own probe of that member has failed.
+    /// foca's request for a `ChangeSuspectToDown` timer is the only sign of that failure. The timer is never started,
+    /// because [`Self::expire_suspects`] decides when a suspect is dead.
     pub(super) fn probe_failed(&mut self, timer: Timer<Id>) {
         if let Timer::ChangeSuspectToDown {
             member_id,
@@ -270,6 +274,7 @@ impl Membership {
         if let Err(error) = peer.check() {
             return PeerAdmission::Invalid(error);
         }
+        // Of two processes with one name, the later start continues.
         if peer.name == self.own.name {
             if peer.epoch > self.own.epoch && self.silence.is_none() {
                 self.supersede(peer.epoch);

@@ -1,7 +1,7 @@
 //! Waits after failures: exponential backoff with full jitter.
 //!
-//! The [pool](super) has one [`Cooldown`] for each known proxy, so that the failures of one proxy do not delay the
-//! dials (attempts to connect) to another.
+//! An agent's [pool](super) has one [`Cooldown`] for each known proxy, so that the failures of one proxy do not delay
+//! the dials (attempts to connect) to another.
 //!
 //! The configured addresses share two more: one for dials that have failed, and one for dials that have reached a proxy
 //! that was already connected. The latter is normal behind a load balancer, so its waits have shorter bounds.

@@ -13,10 +13,13 @@
 //! This is a *discovery*. A dial that reaches no additional proxy is a *duplicate*, or *miss*. Misses are expected
 //! during a discovery, so they do not make the waits grow.
 //!
-//! Most waits depend on the *spread*, the time over which the proxies want the dials of a fleet to arrive.
+//! A *generation* is the number of a rollout of the proxies. A connection is *in use* until the pool *releases* it,
+//! that is, gives it up and leaves it open only for its remaining streams. Most waits depend on the *spread*, the time
+//! over which the proxies want the dials of the *fleet*, all their agents, to arrive.
 //!
-//! The driver may add a configured address to a directed dial ([`Pool::take_fallback`]). The handlers of failures, in
-//! `outcome.rs` and `silent.rs`, start the waits through the functions at the end of this file.
+//! The *driver*, which does the pool's I/O, may add a configured address to a directed dial ([`Pool::take_fallback`]).
+//! The handlers of failures, in `outcome.rs` and `silent.rs`, start the waits through the functions at the end of this
+//! file.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -104,13 +107,14 @@ impl Pool {
     /// still explain why that has not selected a missing proxy.
     fn is_discovering(&self) -> bool {
         let count = |proxies| f64::from(u32::try_from(proxies).unwrap_or(u32::MAX));
-        // The chance that a balancer that chooses at random selects a connected proxy.
+        // The chance that a balancer that chooses at random selects a connected proxy, which the tracker calls claimed.
         let miss_chance =
             count(self.tracker.claimed_desired()) / count(self.tracker.desired().count().max(1));
         let is_plausible =
             |misses| misses < MISSES_MAX && miss_chance.powi(i32::from(misses)) > MISSES_CHANCE_MIN;
-        // Without a connection, no dial can miss. `search_dials` is above zero only if all connections were made
-        // through configured addresses, and one of those may be a load balancer.
+        // Without a connection, no dial can miss. `misses` is `None` after a failed dial has ended the discovery.
+        // `search_dials` is above zero only if all connections were made through configured addresses, and one of those
+        // may be a load balancer.
         miss_chance > 0.0 && self.misses.is_some_and(is_plausible) && self.search_dials() > 0
     }
 
@@ -128,6 +132,7 @@ impl Pool {
             self.tracker.set_connection_count(count);
         }
         let lease = self.tracker.acquire(now);
+        // Restore the tracker's count.
         self.set_count();
         lease
     }
@@ -177,8 +182,8 @@ impl Pool {
             .iter()
             .filter(|(_, known)| known.is_unreachable)
             .count();
-        // A stand-in comes before a desired proxy here. There are stand-ins only while connections are missing, and a
-        // desired proxy has failed or none can be dialled directly.
+        // A stand-in comes before a desired proxy, because there are stand-ins only while connections are missing and
+        // the desired proxies are in doubt: one of them has failed, or none can be dialled directly.
         let untried = || stand_in(false).or_else(|| best(false));
         let failed = || {
             // Behind a load balancer, the advertised addresses are probably private. A dial to one would hold its lease
@@ -312,7 +317,9 @@ impl Pool {
 
     /// Starts the waits after a connection has ended without being released. The network may have been
     /// interrupted, or the proxy may have stopped; in both cases a fleet must not reconnect all at once.
-    /// Afterwards that proxy is dialled first, before a load balancer that may lead to connected proxies.
+    ///
+    /// This does not mark the proxy as unreachable. After the waits, it is therefore dialled before a load balancer,
+    /// which may lead to connected proxies.
     pub(super) fn connection_lost(
         &mut self,
         now: Time,
@@ -341,7 +348,10 @@ impl Pool {
     }
 
     /// Starts the wait for the configured addresses after a failed dial, or after its connection has failed.
-    /// If another connection is open, the wait begins only after the spread.
+    ///
+    /// Both cases limit a fleet to the rate that the proxies chose. An agent that has a connection waits for a whole
+    /// spread, and then for the backoff. An agent without one may draw a short wait, but its bound is at least twice
+    /// the spread.
     pub(super) fn configured_failed(&mut self, now: Time, jitter: &mut dyn JitterSource) {
         // A failure ends the discovery, so later duplicates make the waits grow.
         self.misses = None;

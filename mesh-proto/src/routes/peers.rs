@@ -3,6 +3,9 @@
 //! Each peer is the *owner* of its *rows*, one for each connected instance of an agent. It sends them in a *snapshot*
 //! of several frames, and then sends each change as a *delta*. This file checks those frames, and applies them to one
 //! [`Table`] for all owners. [The parent module](super) describes the protocol.
+//!
+//! The *sequence* counts the changes of an owner's rows since its start. A [`Head`] identifies one version of the rows
+//! by the owner's epoch, the sequence and the number of rows.
 
 use std::collections::BTreeMap;
 
@@ -43,7 +46,7 @@ struct Replica {
 
 #[derive(Debug)]
 enum State {
-    /// The rows do not belong to a single state. A snapshot is needed.
+    /// The rows may match no version of the owner's rows, as after an aborted snapshot. A snapshot is needed.
     Incomplete,
     /// A snapshot is being received.
     Reading {

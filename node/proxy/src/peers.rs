@@ -146,7 +146,7 @@ impl Peers {
 
     /// Closes the connection and sends the peer the reason. Does nothing if it is already closed.
     fn close(&self, connection: &Connection, error: &PeerError) {
-        // `Superseded` means that this connection is not needed, which the peer does not log as a failure.
+        // `CloseCode::Superseded` means that this connection is not needed, which the peer does not log as a failure.
         // `lifecycle.cut` is cancelled when this proxy ends, and any remaining error is then reported as a drain.
         let code = if matches!(
             error,

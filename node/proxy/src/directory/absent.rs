@@ -123,7 +123,8 @@ impl AbsentAgents {
         let mut end = self.record(DisconnectCause::Expired, own);
         end.certificate_end = Some(not_after);
         let mut disconnects = self.disconnects.lock();
-        // `at` is set only in records that this process has made, so the first attempt after a restart counts as new.
+        // `at`, the time on the monotonic clock, is set only in records that this process has made. The first attempt
+        // after a restart therefore counts as new.
         let was_known = disconnects.get(agent).is_some_and(|known| {
             known.at.is_some()
                 && (known.cause, known.certificate_end) == (end.cause, end.certificate_end)
@@ -164,9 +165,10 @@ impl AbsentAgents {
         true
     }
 
-    /// Whether an operator has removed the agent here since a disconnect that a peer saw `ago_seconds` ago. A removal
-    /// up to [`LATE_REPORT_WINDOW`] before that counts too, because the peer may have recorded the same disconnect
-    /// late.
+    /// Whether [`Self::forget`] covers a disconnect that a peer saw `ago_seconds` ago.
+    ///
+    /// It does if it was called after that disconnect. It also does if it was called up to [`LATE_REPORT_WINDOW`]
+    /// before, because the peer may have recorded the same disconnect late.
     pub(crate) fn is_forgotten(&self, agent: &NodeName, ago_seconds: f64) -> bool {
         self.disconnects.lock().get(agent).is_some_and(|end| {
             let age = end

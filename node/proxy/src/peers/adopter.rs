@@ -7,13 +7,15 @@
 //! | this proxy | adopts |
 //! |---|---|
 //! | has `proxy.adopt_denials` | the list of each peer |
-//! | is a source | the entries that its followers have besides its own |
-//! | is a follower | the entries that its source has adopted from other proxies |
+//! | is a source (`proxy.serve_config`) | the entries that its followers have besides its own |
+//! | is a follower (`proxy.follow`) | the entries that its source has adopted from other proxies |
 //!
 //! A source and a follower *relay* these last two kinds of entries: they send them to each other in a list that is
-//! separate from their deny lists. Neither relays an entry that it has only from the other. A follower that was stopped
-//! thus cannot bring back an entry that the source has removed meanwhile, although the follower's deny list still
-//! includes that of its last *snapshot*, the version of the shared config that it last received.
+//! separate from their deny lists. Neither relays an entry that it has only from the other.
+//!
+//! The separate list lets the source remove an entry. A follower's deny list includes that of its last *snapshot*, the
+//! version of the shared config that it last received. If the source adopted that whole list, a follower with an old
+//! snapshot would bring the removed entry back.
 //!
 //! Each source and follower sends its peers a *snapshot report*. It names the sender's source, which is the sender
 //! itself at a source, and shows whether a source *offers* a snapshot for its followers to fetch.
@@ -29,14 +31,15 @@ use crate::context::settings::{PeerLists, ProxySettings};
 use crate::directory::peer_links::{PeerDenyList, PeerLink};
 
 /// Puts the entries of the connected peers in force. `lists` has the deny list of each of the `links`. A peer whose
-/// list is not complete is left out of this update.
+/// list is not complete, or for which [`from_peer`] returns `None`, keeps the entries that were adopted from it before.
 pub(super) fn adopt(settings: &ProxySettings, links: &[Arc<PeerLink>], lists: &[PeerDenyList]) {
     debug_assert_eq!(links.len(), lists.len());
 
     let config = settings.config();
 
-    // Decide on the entries from the source first. A follower that has become the source drops them once the other
-    // followers have turned to it, and the loop below then adopts the entries of each of those followers.
+    // The order matters for a follower that has become the source. `from_source` drops the entries of the former source
+    // once the other followers name this proxy as their source. The loop must see those reports too, so that it adopts
+    // the entries of these followers in the same update.
     let before = settings.adoption.denials.now().of_source().clone();
     let from_source = from_source(&config, links, &before).unwrap_or(before);
 
@@ -89,8 +92,8 @@ pub(super) fn from_follower(config: &ProxySpec, link: &PeerLink, list: &DenyList
 
 /// Returns what the source has relayed, or `None` while this proxy must keep the entries that it had `before`:
 ///
-/// - A follower keeps them while its source offers no snapshot, because one that starts has not met all followers yet.
-/// - A follower that has become the source keeps them until the other followers have turned to it.
+/// - A follower keeps them while its source offers no snapshot: a starting source has not met all followers yet.
+/// - A follower that has become the source keeps them while a peer still follows another source.
 fn from_source(
     config: &ProxySpec,
     links: &[Arc<PeerLink>],
@@ -103,6 +106,7 @@ fn from_source(
             let source = link
                 .snapshot_report()
                 .and_then(|report| report.source.clone());
+            // A peer that names itself is a source, and one that names this proxy already follows it.
             source.is_some_and(|source| source != link.name && source != config.common.name)
         };
         let awaits_followers = config.serve_config.is_some() && links.iter().any(follows_another);

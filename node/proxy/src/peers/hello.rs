@@ -7,8 +7,8 @@
 //! 3. The dialer makes the same checks. Both sides pass the [`PeerHandshake`] to [`Peers::serve_link`].
 //!
 //! A hello has the sender's [`Profile`], such as its name, its addresses and the epoch that identifies its start. It
-//! also has digests of the sender's certificate and config, and announces the lists that will follow (see
-//! [`super::lists`]).
+//! also has digests of the sender's certificate and config, and announces the lists that will follow in pieces called
+//! *parts* (see [`super::lists`]). Frames are encoded through `env.hooks`, so that tests can alter them.
 //!
 //! This file also defines [`PeerError`], which describes the end of a connection at any stage.
 
@@ -266,8 +266,8 @@ impl Peers {
                 "its first stream is not a control stream",
             ));
         };
-        // The answer to a check has the number of processes that are connected under an agent's name, which is 0 for a
-        // proxy.
+        // Agents get the same answer, with the number of processes that are connected under their name. That number
+        // does not apply to a proxy, so it is 0.
         if open.is_check_only() {
             control
                 .send
@@ -336,8 +336,9 @@ impl Peers {
         let profile = hello.profile;
         // After its hello, a newer peer may send any number of optional frames that this version does not know.
         control.reader.skip_without_limit();
-        // If this certificate is denied, the earlier connections of the same process must end too. This call ends them,
-        // so it precedes the check that returns.
+        // This connection is the *successor* of the earlier ones of the same process, which may have an older
+        // certificate. If the new certificate is denied, that process must lose them too. This call ends them, so it
+        // precedes the check that returns.
         trusted::record_peer_successor(&self.settings, &self.links, &profile, connection);
         self.settings
             .check_connection(connection)

@@ -1,14 +1,15 @@
 //! Chooses among the agents of a backend, and fails over from one to the next.
 //!
-//! A [`Backend`] is the destination of a site or port: a target, and the agents through which it can be reached. An
-//! ingress either calls [`Router::dial_backend`] or, if it pools connections as HTTP does, drives [`Attempts`] itself.
-//! Each attempt is an ordinary *dial*, a request for a stream to the target through one agent.
+//! A [`Backend`] is the destination of a site or port: a target, and the agents through which it can be reached. The
+//! code that serves the client either calls [`Router::dial_backend`] or, if it pools connections as HTTP does, drives
+//! [`Attempts`] itself. Each attempt is an ordinary *dial*, a request for a stream to the target through one agent.
 //!
 //! | word | meaning |
 //! |---|---|
 //! | *main* agents | the agents that the backend names, often by a pattern |
 //! | *standby* | further agents, which serve only when no main agent is healthy |
 //! | *candidates* | the main and standby agents that are connected to any proxy of the cluster |
+//! | *allowed* agents | the main candidates that the client's grants let it use |
 //! | *healthy*, *ready* | in [`Condition::Ready`]: reachable, not leaving, not paused, and passing its health check |
 //! | *sticky* | the backend sends each client address to the same agent, which keeps the client's session |
 //! | *pause* | the time after a failure during which other agents are preferred for that target |
@@ -93,9 +94,9 @@ pub(crate) struct Attempts<'a> {
     time_max: Duration,
     /// The candidates that were chosen so far.
     tried: Vec<NodeName>,
-    /// A main agent has failed this client, but still serves others. The standby is then not used.
+    /// Whether an attempt has failed at a main agent that is still healthy. The standby is then not used.
     has_healthy_main: bool,
-    /// The agent at which this request of a sticky client has last timed out.
+    /// The agent that a sticky client has left, because this request last timed out there.
     left: Option<NodeName>,
     /// The agent whose target has dropped this request, and when.
     dropped_by: Option<(NodeName, Instant)>,
@@ -161,7 +162,8 @@ impl Router {
             let mut attempt = attempts.next()?;
             // The stream keeps a copy of its request, and so counts as load until it ends.
             attempt.request.load.clone_from(&attempt.load);
-            // Bytes that went to a silent agent could not be sent to another one.
+            // `early` has the client's first bytes, which can travel with the dial. Once sent, they must not go to
+            // another agent, even if this one never answers. So they wait for the answer if there are alternatives.
             early.defer(attempt.request.has_alternatives);
             let dial = self.dial_with(&attempt.request, SearchScope::Mesh, &mut early);
             match dial.await {
@@ -202,6 +204,8 @@ impl Router {
                 .await
             {
                 Ok(flow) => {
+                    // `balanced` lets a closed port pause the agent. `movable` ends the flow when its path stops
+                    // answering and a better one exists.
                     let flow = flow.balanced(attempt.load, attempt.request.dial_target());
                     return Ok((
                         flow.movable(self.clone(), attempt.request.clone(), backend.clone()),
@@ -238,7 +242,8 @@ impl<'a> Attempts<'a> {
     /// Sets the site for which the streams of all attempts count. Each site may use only a share of a connection's
     /// streams.
     ///
-    /// Each target has a share too. The hop computes that id anew, because it knows which agent a pattern has selected.
+    /// Each target has a share too. The code that opens the stream computes the id of that share anew, because the id
+    /// includes the agent, and `application` was built before a pattern selected one.
     pub(crate) fn with_application(mut self, application: Application) -> Self {
         self.application = Some(application);
         self
@@ -262,7 +267,7 @@ impl<'a> Attempts<'a> {
     /// before the first attempt.
     pub(crate) async fn wait_for_candidates(&mut self) {
         let router = self.router;
-        // The search for a single agent waits by itself.
+        // A dial of a single named agent does its own waiting, when the router looks that agent up.
         if !router.is_joining() || self.choice.only_agent().is_some() {
             return;
         }
@@ -369,9 +374,10 @@ impl<'a> Attempts<'a> {
         if let Some(client) = self.sticky {
             let left = router.stalls.avoided(client, self.site());
             let is_ready = |agent| router.condition(agent, target) == Condition::Ready;
-            // `left` begins with the agent that the client has left last. If avoiding them all leaves no ready agent,
-            // the latest ones are allowed again first: a slow request at the last agent that works must not send the
-            // client back to a frozen one.
+            // `left` has the agents that this client has left because they did not respond, the latest first. Avoid
+            // them all if a ready agent remains. Otherwise allow them again one by one, from the latest, until one
+            // remains. The latest may only have had one slow request, which must not send the client back to an agent
+            // that froze earlier.
             let avoided = (0..left.len())
                 .map(|skipped| &left[skipped..])
                 .find(|avoided| {
@@ -428,7 +434,7 @@ impl<'a> Attempts<'a> {
         let is_about_proxy = lifecycle.phase() == Phase::Draining
             || (error.reason == Reason::Draining && lifecycle.closure().is_some());
         // These refusals can depend on the client's protocol or principal, and one client must not pause an agent for
-        // all.
+        // all. UDP flows have a limit of their own, so an agent that is overloaded with them may still accept streams.
         let is_about_client = error.reason == Reason::Unsupported
             || (error.reason == Reason::NotAllowed && !error.is_for_everyone)
             || (self.protocol == IpProtocol::Udp && error.reason == Reason::Overloaded);

@@ -1,8 +1,12 @@
 //! Counts dials, and writes them to the access log.
 //!
+//! A *dial* is a request for a stream to a target through an agent. Its [`Path`] shows whether this proxy served it
+//! itself, forwarded it to a peer, or refused it before it had a route.
+//!
 //! The router passes the result of each dial to [`Router::record`]. A refused dial is logged at once. A successful one
 //! is logged by [`record_end`] when its stream ends, so that the line has its duration and its bytes. A *probe*, a dial
-//! that only tests the path, is logged but not counted.
+//! that only tests the path, is logged but not counted. A request to *resume* is a dial that continues a stream whose
+//! connection was lost.
 //!
 //! - [`refusals`] remembers the recent refusals, for the admin API.
 //! - [`journal`] records the hops that one dial has tried, for `mesh explain`.
@@ -37,8 +41,8 @@ impl Router {
         Ok(stream)
     }
 
-    /// Updates the metrics of dials. Requests to resume a stream are counted apart, because clients repeat them until
-    /// one succeeds, and dashboards watch failed dials.
+    /// Updates the metrics of dials, which omit probes. Requests to resume a stream are counted apart, because clients
+    /// repeat them until one succeeds, and dashboards watch failed dials.
     fn count(&self, request: &DialRequest, path: Path, started: Instant, refused: Option<Reason>) {
         if request.resume().is_some() {
             self.env.metrics.resumed(refused);
@@ -61,8 +65,8 @@ impl Router {
         refusal: Refusal,
     ) -> FailedDial {
         let (reason, diagnosis) = (refusal.reason, refusal.diagnosis);
-        // A dial of a signer that does not exist is neither counted nor logged. The signer is optional, and each node
-        // of a cluster without one would cause a refusal every hour.
+        // Nodes renew their certificates by dialling the *signer*, an optional agent. If the cluster has none, that
+        // dial is neither counted nor logged, because each node would cause a refusal every hour.
         if self.lacks_signer(request, reason) {
             return request.error(reason, diagnosis);
         }
@@ -107,6 +111,9 @@ pub(super) fn record_end(open: &StreamGuard, path: Path, totals: &StreamTotals) 
 }
 
 /// Writes the line of a dial to the access log. `own` is this proxy's cluster.
+///
+/// In the line, `probe_by` is the requester of a probe, and `cut` is the reason why the stream's data ended early. The
+/// `claimed` fields have the principal and the requester that another cluster has stated.
 fn log_dial(
     request: &DialRequest,
     own: &Cluster,

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use mesh_proto::wire::measured::LinkQuality;
 
-/// A measurement counts for one to two periods.
+/// The figures cover the current and the previous period, so a measurement expires after one to two periods.
 const PERIOD: Duration = Duration::from_secs(60);
 
 /// Loss is reported only if at least this many packets were acknowledged.

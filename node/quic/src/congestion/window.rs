@@ -1,9 +1,15 @@
 //! Takes packets from quinn-proto within the congestion window, but bypasses quinn-proto's pacer.
 //!
-//! Connections are paced by `driver/pacer.rs`, so the pacer of quinn-proto must not delay them too. It has no setting,
-//! and is off only while the window is above 4 GiB. So [`SendWindow`] enforces the real window itself. It computes how
-//! many packets certainly fit, and requests at most that many while the window is *lifted*, that is, while the
-//! controller reports [`UNLIMITED_WINDOW`]. `driver/transmit.rs` calls it for each batch of packets.
+//! Connections are paced by `driver/pacer.rs`, so the pacer of quinn-proto must not delay them too. No setting turns
+//! quinn-proto's pacer off; it is off only while the window is above 4 GiB. So [`SendWindow`] enforces the real window
+//! itself. It computes how many packets certainly fit, and requests at most that many while the window is *lifted*.
+//! `driver/transmit.rs` calls it for each batch of packets.
+//!
+//! quinn-proto owns the controller, so this file shares two flags with the controller's `window` method:
+//!
+//! - While `is_lifted` is set, that method returns [`UNLIMITED_WINDOW`].
+//! - Each call of that method sets `was_asked`. Clearing the flag and reading it later shows whether quinn-proto had
+//!   something to send, or whether the cached flags still belong to the connection's controller.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -32,8 +38,8 @@ impl SendWindow {
         packets: &mut Vec<u8>,
     ) -> Option<Transmit> {
         let window = self.bytes(proto.congestion_state());
-        // The window is unlimited over WebSocket, or if the driver has already lifted it. quinn-proto does not pace
-        // then, and there is no limit to enforce.
+        // The window is unlimited over WebSocket, or if the driver has lifted it to send the close of the connection.
+        // quinn-proto does not pace then, and there is no limit to enforce.
         let Some(signals) = self.0.as_ref().filter(|_| window < UNLIMITED_WINDOW) else {
             return proto.poll_transmit(now, segments, packets);
         };
@@ -60,8 +66,8 @@ impl SendWindow {
             signals.in_flight.fetch_add(transmit.size as u64, Relaxed);
             signals.probe_bytes.store(transmit.size as u64, Relaxed);
         } else {
-            // `AckWatch` needs to know that a full-size packet is on its way. In a batch, `segment_size` is the size of
-            // one datagram, and `size` that of all.
+            // `AckWatch` tracks whether full-size packets are acknowledged, so it needs to know that one is on its way.
+            // In a batch, `segment_size` is the size of one datagram, and `size` that of all.
             let packet_bytes = transmit.segment_size.unwrap_or(transmit.size);
             signals.full_size.sent(now, packet_bytes);
         }

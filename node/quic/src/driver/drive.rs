@@ -133,6 +133,7 @@ impl Driver {
         self.unblock(cx)?;
 
         let has_received = self.receive(cx, &mut buffers.received)?;
+        // If packets have arrived, `receive` has woken this task, so another turn follows.
         self.expire(cx, has_received);
         Ok(())
     }
@@ -384,8 +385,8 @@ impl Future for Driver {
         let driver = self.get_mut();
         let turned = BUFFERS.with_borrow_mut(|buffers| driver.turn(cx, buffers));
         if let Err(error) = turned {
-            // A WebSocket that has ended for good is no fault of this node, so it is not logged. After any other error,
-            // `drop` ends the connections.
+            // The socket may be a WebSocket that carries the packets to one peer. Its final end is no fault of this
+            // node, so it is not logged. After any other error, `drop` ends the connections.
             if error.kind() == PATH_ENDED {
                 driver.shared.fail_all(&ConnectionError::Reset);
                 return Poll::Ready(());

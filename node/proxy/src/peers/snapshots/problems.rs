@@ -1,8 +1,9 @@
 //! Describes the shared config for the admin API: its state, and the problems that need an operator.
 //!
-//! A *source* publishes *snapshots* of its config, and each *follower* serves with a *copy* of the files. Both send
-//! their peers a *report* about their last snapshot, with its ancestry, the *lineage*. A *closure* is a reason to admit
-//! no clients. [`crate::peers::snapshots`] has the state. The files in `report/` call the methods here.
+//! A *source* publishes *snapshots* of its config. Its *offer* is the snapshot that can be fetched now, and each
+//! *follower* serves with a *copy* of the files. Both send their peers a *report* about their last snapshot, with its
+//! ancestry, the *lineage*. A *closure* is a reason to admit no clients. [`crate::peers::snapshots`] has the state. The
+//! files in `report/` call the methods here.
 
 use mesh_config::api::admin_api::{KnownKind, Problem, SharedConfig};
 use mesh_config::snapshot::SavedSnapshot;
@@ -99,7 +100,8 @@ impl Snapshots {
     /// may still serve clients with an old config, behind a network partition.
     pub(crate) fn lost_followers(&self, membership: &SharedMembership) -> Option<Problem> {
         let mut members = membership.members();
-        // A member that left less than `TOLERANCE` ago may only be restarting, so it still counts as present.
+        // Keep the members that are not reported here. One that left less than `TOLERANCE` ago may only be restarting,
+        // and `report/problems.rs` already reports one that is down.
         members.retain(|member| {
             member.state != MemberState::Left || membership.age(member.since) < TOLERANCE
         });
