@@ -70,12 +70,13 @@ pub enum Verdict {
 /// The numbers of current and wanted connections.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Counts {
-    /// The number of wanted connections, which is at least one. It is the sum of
-    /// [`Tracker::want`](crate::tracker::Tracker::want) and the connected proxies that their peers report as down,
-    /// because those may only be cut off from their peers.
+    /// The number of wanted connections: [`Tracker::want`](crate::tracker::Tracker::want), but at least one.
+    ///
+    /// A proxy that its peers report as down may only be cut off from them. While it is connected, it adds one to both
+    /// `desired` and `connected`.
     pub desired: usize,
-    /// How many connections count towards `desired`: those to live proxies of the newest generation, and those to the
-    /// proxies reported as down that `desired` includes. If no proxy is wanted, any one connection counts.
+    /// How many of the wanted connections exist. Connections to live proxies of the newest generation, the latest
+    /// rollout, count. If there is no proxy to want, any one connection counts.
     pub connected: usize,
     /// All connections, including those to old generations and draining proxies.
     pub held: usize,

@@ -247,9 +247,9 @@ async fn attempt<'a, T, F: Future<Output = Result<T, FailedAttempt>>>(
         )
     };
 
-    // Of several failures, prefer one whose address is not a remembered one, because the operator can correct only the
-    // config. Then prefer one at which an unwanted proxy has answered, because that address works. There is no failure
-    // at all if there was no address.
+    // Choose the failure to report. Prefer any other address to a remembered one, because the operator can correct only
+    // the config. Then prefer an address at which an unwanted proxy has answered, because it works. The list of
+    // failures is empty only if there was no address to try.
     let no_address =
         || FailedAttempt::new(ConnectErrorKind::Failed, "it advertises no address".into());
     connect::race_then_greet(names, handshake, finish)

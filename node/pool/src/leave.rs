@@ -43,8 +43,8 @@ impl Leave {
         }
     }
 
-    /// Returns whether this notification must be sent to a proxy that last received `sent`. Only the first one is sent,
-    /// and the step from accepting dials to refusing them.
+    /// Returns whether to send this notification to a proxy that last received `sent`. A proxy gets at most two: the
+    /// first one, and another when the agent stops accepting dials.
     pub(super) fn changes(self, sent: Option<Self>) -> bool {
         sent.is_none_or(|sent| sent.accepts_dials && !self.accepts_dials)
     }

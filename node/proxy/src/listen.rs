@@ -89,8 +89,9 @@ fn bind_shards(
     // The config allows at most 64 shards.
     let of = u8::try_from(shards.len()).unwrap_or(u8::MAX);
     if of > 1 {
-        // The sockets of the shards share a port. They would also share it with another proxy of the same system user,
-        // and take its packets. A socket for 1 shard is not shared, so binding one first fails if the port is in use.
+        // Check that the port is free. The shards bind it in shared mode, which would also succeed if another proxy of
+        // the same system user had it, and would take that proxy's packets. So first bind an exclusive socket, as for
+        // one shard, and drop it again.
         address = env
             .network
             .bind_udp(address, 1)

@@ -165,10 +165,11 @@ impl AbsentAgents {
         true
     }
 
-    /// Whether [`Self::forget`] covers a disconnect that a peer saw `ago_seconds` ago.
+    /// Whether an operator has already dismissed, with [`Self::forget`], a disconnect that a peer saw `ago_seconds`
+    /// ago.
     ///
-    /// It does if it was called after that disconnect. It also does if it was called up to [`LATE_REPORT_WINDOW`]
-    /// before, because the peer may have recorded the same disconnect late.
+    /// That is so if `forget` was called after the peer's time, or up to [`LATE_REPORT_WINDOW`] before it, because the
+    /// peer may have recorded the same disconnect late.
     pub(crate) fn is_forgotten(&self, agent: &NodeName, ago_seconds: f64) -> bool {
         self.disconnects.lock().get(agent).is_some_and(|end| {
             let age = end

@@ -1,7 +1,9 @@
 //! The members of the mesh: which proxies exist, and whether they are alive. Proxies learn that by gossip.
 //!
-//! The protocol is the state machine in [`mesh_proto::membership`], which also defines *profile*, *epoch*, *revision*,
-//! *head* and *superseded*. This file connects it to the rest of the proxy:
+//! Each proxy announces a *profile*, with its name and addresses. Its *epoch* numbers the starts of that name. If two
+//! running processes have the same name, one of them is *superseded*: it takes no part in the mesh.
+//!
+//! The protocol is the state machine in [`mesh_proto::membership`]. This file connects it to the rest of the proxy:
 //!
 //! - [`SharedMembership`] holds the state machine behind a lock. The tasks of peer connections pass it their events and
 //!   datagrams, and the tasks of agents read the list of proxies from it.
@@ -87,15 +89,15 @@ pub(crate) struct SharedMembership {
     /// The zero of the state machine's clock.
     created: Instant,
     /// Wakes the driver after a step.
-    driver: Notify,
+    wake_driver: Notify,
     /// Changes of which agents and peers must be notified.
-    version: Changes,
+    changes: Changes,
     /// The start as of the last step of `core`.
     start: watch::Sender<Start>,
     /// Whether a peer has sent gossip to this proxy.
     is_accepted: AtomicBool,
     /// When another process of this proxy's name, a *namesake*, was last connected.
-    met: Mutex<Option<Instant>>,
+    namesake_met_at: Mutex<Option<Instant>>,
 }
 
 impl SharedMembership {
@@ -106,10 +108,10 @@ impl SharedMembership {
             start: watch::Sender::new(Start::of(&core)),
             core: Mutex::new(core),
             created: Instant::now(),
-            driver: Notify::new(),
-            version: Changes::default(),
+            wake_driver: Notify::new(),
+            changes: Changes::default(),
             is_accepted: AtomicBool::new(false),
-            met: Mutex::new(None),
+            namesake_met_at: Mutex::new(None),
         })
     }
 
@@ -124,7 +126,7 @@ impl SharedMembership {
     /// Runs one step of the state machine and wakes the driver, which handles the output.
     fn step<T>(&self, step: impl FnOnce(&mut Membership, Time) -> T) -> T {
         let result = self.quiet_step(step);
-        self.driver.notify_one();
+        self.wake_driver.notify_one();
         result
     }
 
@@ -144,11 +146,11 @@ impl SharedMembership {
 
     /// Notifies of each change of a member, including this proxy.
     pub(crate) fn changes(&self) -> Watcher {
-        self.version.watch()
+        self.changes.watch()
     }
 
-    fn changed(&self) {
-        self.version.notify();
+    fn notify_changed(&self) {
+        self.changes.notify();
     }
 
     /// This start of the proxy.
@@ -169,21 +171,22 @@ impl SharedMembership {
     /// Records a connection to another process of this proxy's name, whose start has this epoch. If that start is the
     /// later one, it supersedes this proxy.
     pub(crate) fn meet_namesake(&self, epoch: u64) {
-        *self.met.lock() = Some(Instant::now());
-        // The caller passes an epoch that differs from the own one, so the epochs decide and the revision is not used.
+        *self.namesake_met_at.lock() = Some(Instant::now());
+        // This has the same effect as a peer's report of that start. The 0 is a placeholder: the revision matters only
+        // if both epochs are equal, and the caller never passes this proxy's own epoch.
         self.taken_for_dead(epoch, 0);
     }
 
     /// The time since the last connection to another process of this proxy's name.
     pub(crate) fn met_ago(&self) -> Option<Duration> {
-        let met = *self.met.lock();
+        let met = *self.namesake_met_at.lock();
         met.map(|at| at.elapsed())
     }
 
     /// Rejoins the mesh with a higher epoch.
     pub(crate) fn resume(&self, epoch: u64) {
         self.step(|core, now| core.resume(now, epoch));
-        self.changed();
+        self.notify_changed();
     }
 
     /// The profile of this proxy.
@@ -197,13 +200,13 @@ impl SharedMembership {
     /// When the profile becomes too large for gossip. It is unchanged then.
     pub(crate) fn update_own(&self, change: impl FnOnce(&mut Profile)) -> Result<(), ProfileError> {
         self.step(|core, now| core.update_own(now, change))?;
-        self.changed();
+        self.notify_changed();
         Ok(())
     }
 
     /// Notifies agents of changed settings that they receive with the members.
     pub(crate) fn notify_agents(&self) {
-        self.changed();
+        self.notify_changed();
     }
 
     /// Marks this proxy as draining.
@@ -243,10 +246,11 @@ impl SharedMembership {
         self.step(|core, now| core.closed(now, peer));
     }
 
-    /// Handles the report of a peer that it considers this proxy dead.
+    /// Handles a peer's report that it considers this proxy dead at `epoch` and `revision`, the counter of the
+    /// announcements within one start. An epoch above this proxy's own supersedes this proxy.
     pub(crate) fn taken_for_dead(&self, epoch: u64, revision: u32) {
         self.step(|core, now| core.taken_for_dead(now, epoch, revision));
-        self.changed();
+        self.notify_changed();
     }
 
     /// Handles a gossip packet of a peer.
@@ -350,9 +354,9 @@ pub(crate) async fn run(driver: GossipDriver) {
     // Members that left or are down, and when their routes are removed.
     let mut orphaned: Vec<(NodeName, Instant)> = Vec::new();
     let mut config = driver.settings.changes();
-    measure(&driver);
+    update_metrics(&driver);
     loop {
-        let wake = step(&driver, &mut orphaned);
+        let wake = handle_output(&driver, &mut orphaned);
         let forget_at = orphaned.iter().map(|(_, at)| *at).min();
         // Converts the state machine's time, which counts from `created`, to an instant.
         let wake = wake.map(|time| membership.created + time.elapsed());
@@ -360,15 +364,15 @@ pub(crate) async fn run(driver: GossipDriver) {
         tokio::select! {
             biased;
             () = driver.cut.cancelled() => break,
-            () = membership.driver.notified() => {}
+            () = membership.wake_driver.notified() => {}
             () = asleep => {}
-            () = config.changed() => measure(&driver),
+            () = config.changed() => update_metrics(&driver),
         }
     }
 }
 
 /// Updates the metrics of the mesh.
-fn measure(driver: &GossipDriver) {
+fn update_metrics(driver: &GossipDriver) {
     let has_configured_peers = !driver.settings.config().peers.is_empty();
     let membership = &driver.membership;
     driver.metrics.mesh.set(
@@ -380,7 +384,7 @@ fn measure(driver: &GossipDriver) {
 
 /// Handles all pending output, and removes the routes of the `orphaned` members whose [`ROUTES_GRACE`] has passed.
 /// Returns when the state machine's next timer is due.
-fn step(driver: &GossipDriver, orphaned: &mut Vec<(NodeName, Instant)>) -> Option<Time> {
+fn handle_output(driver: &GossipDriver, orphaned: &mut Vec<(NodeName, Instant)>) -> Option<Time> {
     let membership = &driver.membership;
     let mut changed = false;
     loop {
@@ -390,7 +394,7 @@ fn step(driver: &GossipDriver, orphaned: &mut Vec<(NodeName, Instant)>) -> Optio
             None => break,
             Some(Output::Send { to, datagram }) => driver.links.send_datagram(&to, datagram),
             Some(Output::Event(event)) => {
-                changed |= handle(driver, event, orphaned);
+                changed |= handle_event(driver, event, orphaned);
             }
         }
     }
@@ -406,15 +410,19 @@ fn step(driver: &GossipDriver, orphaned: &mut Vec<(NodeName, Instant)>) -> Optio
     });
 
     if changed {
-        membership.changed();
-        measure(driver);
+        membership.notify_changed();
+        update_metrics(driver);
     }
     membership.lock().next_wake()
 }
 
 /// Applies one event. A member that has left or is down is added to `orphaned`, with the time at which its routes are
 /// removed. Returns `true` if the list of members may have changed.
-fn handle(driver: &GossipDriver, event: Event, orphaned: &mut Vec<(NodeName, Instant)>) -> bool {
+fn handle_event(
+    driver: &GossipDriver,
+    event: Event,
+    orphaned: &mut Vec<(NodeName, Instant)>,
+) -> bool {
     let membership = &driver.membership;
     match event {
         Event::Changed(name) => {

@@ -6,7 +6,7 @@
 //! entries of the peers' deny lists here.
 //!
 //! A *subject* is the text that names one thing in which two proxies differ: an entry of a deny list, or an access
-//! rule.
+//! rule. Peers send their access rules in a short form, an [`AccessSummary`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -69,13 +69,13 @@ struct AccessResult {
 struct Compared {
     /// The entries that only one of the two deny lists has.
     denials: Differences,
-    /// Whether the peer has had entries that this proxy does not enforce ever since it connected. This proxy has then
-    /// missed a change, and waiting does not help, so the problem is reported without [`TOLERANCE`].
+    /// Whether this proxy has lacked entries of the peer's deny list ever since the peer connected. It has then missed
+    /// a change, and waiting does not help, so the problem is reported without [`TOLERANCE`].
     has_missed_entries: bool,
     /// The access rules that differ.
     access: Differences,
     /// The epoch of the peer, which identifies its start, and the result from which `access` was computed.
-    source: Option<(u64, Arc<AccessResult>)>,
+    access_result: Option<(u64, Arc<AccessResult>)>,
 }
 
 /// Compares this proxy with its connected peers.
@@ -195,13 +195,13 @@ impl Comparison {
         let before = self.peers.lock().clone();
         let mut after = BTreeMap::new();
 
-        // Most peers have the same lists, and most calls change none. Equal lists share one `Arc`, so `results` and
-        // `denials` cache the differences by pointer.
-        let mut results: Vec<_> = before
+        // Most peers have the same lists, and most calls change none, so two caches avoid repeating a comparison. They
+        // identify a list by its pointer, because equal lists share one `Arc`.
+        let mut access_cache: Vec<_> = before
             .values()
-            .filter_map(|compared| Some(compared.source.clone()?.1))
+            .filter_map(|compared| Some(compared.access_result.clone()?.1))
             .collect();
-        let mut denials = BTreeMap::new();
+        let mut deny_cache = BTreeMap::new();
 
         for (link, list) in links.iter().zip(lists) {
             let before = before.get(&link.name).cloned();
@@ -220,7 +220,7 @@ impl Comparison {
             let list = list.complete();
             // Nothing differs if the digests are equal. A peer that reports no digest cannot be compared.
             let entries: &[_] = match link.deny_digest().filter(|theirs| *theirs != digest) {
-                Some(_) => denials
+                Some(_) => deny_cache
                     .entry(list.as_ref().map(Arc::as_ptr))
                     .or_insert_with(|| differing_entries(&config.deny, list.as_deref())),
                 None => &[],
@@ -229,7 +229,7 @@ impl Comparison {
             compared.has_missed_entries =
                 may_have_missed && !entries.is_empty() && lacks_entries(&config, list.as_deref());
 
-            compared.compare_access(own, link, &mut results);
+            compared.compare_access(own, link, &mut access_cache);
             after.insert(link.name.clone(), compared);
         }
 
@@ -249,7 +249,7 @@ impl Compared {
     ) {
         // The previous result applies only to the same start of the peer.
         let before = self
-            .source
+            .access_result
             .take()
             .filter(|(epoch, _)| *epoch == link.epoch)
             .map(|(_, result)| result);
@@ -284,7 +284,7 @@ impl Compared {
         if before.is_none_or(|before| !Arc::ptr_eq(&before, &result)) {
             self.access.update(&result.subjects);
         }
-        self.source = Some((link.epoch, result));
+        self.access_result = Some((link.epoch, result));
     }
 }
 
@@ -295,7 +295,8 @@ fn differing_entries(own: &DenyList, list: Option<&DenyList>) -> Vec<Arc<str>> {
         return vec!["unknown entries".into()];
     };
     let differing = own.entries.symmetric_difference(&list.entries);
-    // `includes` also accepts an `issued-before` entry with a later time, which denies at least as much.
+    // Drop an entry that both lists cover. For example, a list covers an `issued-before` entry if it has the same one
+    // with a later time, which denies at least as much.
     let differing = differing.filter(|entry| !own.includes(entry) || !list.includes(entry));
     differing.map(|entry| entry.to_string().into()).collect()
 }
@@ -312,7 +313,7 @@ fn lacks_entries(config: &ProxySpec, list: Option<&DenyList>) -> bool {
             .entries
             .difference(&config.deny.entries)
             .all(is_enforced),
-        // A digest shows which side lacks entries only if that side has none.
+        // The digest does not show which list lacks entries. It is certain only if this proxy's list is empty.
         None => config.deny.entries.is_empty(),
     }
 }

@@ -24,9 +24,9 @@ const DUPLICATE_TIMEOUT: Duration = Duration::from_secs(60);
 impl Peers {
     /// Handles a peer's report that it has marked this proxy dead, or that it knows a later start of this proxy's name.
     ///
-    /// If this proxy can replace the reported start, it continues with a higher epoch. Otherwise the membership handles
-    /// the report: it marks this proxy as superseded, or refutes the death with a higher *revision*, the counter of the
-    /// announcements within one start.
+    /// If the reported start is another one and no longer counts, this proxy raises its epoch above it. Otherwise the
+    /// membership handles the report. A higher epoch supersedes this proxy. A false report of its death is refuted with
+    /// a higher *revision*, the counter of the announcements within one start.
     pub(super) fn taken_for_dead(&self, taken: &TakenForDead) {
         let membership = &self.membership;
         let own = membership.own();
@@ -39,15 +39,16 @@ impl Peers {
         let new_epoch = match taken.epoch.cmp(&own.epoch) {
             // The report is about an earlier start, which this one already outranks.
             Ordering::Less => None,
-            // Only another start in the same second announces a revision that this one has not had. `at_start` returns
-            // an epoch above the given one.
+            // This start has never announced that revision, so another start got the same epoch. That can happen within
+            // one second, because epochs derive from the Unix time. Continue above the shared epoch.
             Ordering::Equal if taken.revision > own.revision => {
                 Some(epoch::at_start(Some(own.epoch), started))
             }
             // The report is about this start, which the peer considers dead.
             Ordering::Equal => None,
-            // This proxy replaces that start if it has ended. Until a peer has accepted this proxy, it also does so if
-            // the clock shows that the higher epoch is wrong, or belongs to an earlier start.
+            // The report is about a start with a higher epoch. `replaced_by` returns an epoch above it if that start
+            // has ended. Until a peer has accepted this proxy, it also does so if the clock shows that the higher epoch
+            // is wrong, or belongs to an earlier start.
             Ordering::Greater => later.replaced_by(Receiver {
                 is_accepted: membership.is_accepted(),
                 started,
@@ -55,20 +56,22 @@ impl Peers {
             }),
         };
         match new_epoch {
-            Some(epoch) => self.resume(epoch),
+            Some(epoch) => self.raise_epoch(epoch),
             None => membership.taken_for_dead(taken.epoch, taken.revision),
         }
     }
 
-    /// Handles a peer that does not know the start with the epoch `later`, which has superseded this proxy. That start
-    /// must have ended long ago, so this proxy replaces it, unless the two were connected within [`DUPLICATE_TIMEOUT`].
+    /// Rejoins the mesh because a peer does not know the start that superseded this proxy, whose epoch is `later`.
+    ///
+    /// Peers remember a start for a while after its end, so that one must have ended long ago. This proxy stays
+    /// superseded only if it was connected to that process itself within [`DUPLICATE_TIMEOUT`].
     pub(super) fn unknown_to_peer(&self, later: u64) {
         if self
             .membership
             .met_ago()
             .is_none_or(|ago| ago > DUPLICATE_TIMEOUT)
         {
-            self.resume(epoch::at_start(Some(later), self.start_time()));
+            self.raise_epoch(epoch::at_start(Some(later), self.start_time()));
         }
     }
 
@@ -79,7 +82,7 @@ impl Peers {
     }
 
     /// Continues with a higher epoch. Connections to peers end and are opened again.
-    fn resume(&self, epoch: u64) {
+    fn raise_epoch(&self, epoch: u64) {
         tracing::warn!(
             target: LOG_TARGET,
             own_epoch = self.membership.start().epoch,

@@ -10,7 +10,7 @@
 //! | one for each seed | at once, and then at growing intervals to find further proxies |
 //! | one for each member | while that member has no connection, with backoff |
 //! | [`Peers::poll_while_superseded`] | while this proxy is superseded, when the other tasks pause |
-//! | [`super::source_dial`] | while the proxy that shares its config and one that copies it are apart |
+//! | [`super::source_dial`] | while a proxy that shares its config is not connected to one that copies it |
 //!
 //! To *dial* means here to attempt a connection to a proxy. A proxy is *superseded* while another process uses its
 //! name: see [`mesh_proto::membership`]. All tasks end when `lifecycle.cut` is cancelled, at the end of a drain.
@@ -65,8 +65,8 @@ const POLL_INTERVAL_FIRST: Duration = Duration::from_secs(3);
 /// The most addresses that a superseded proxy dials concurrently when it asks for the later start.
 const POLL_ADDRESSES_MAX: usize = 4;
 
-/// The maximum number of resolved addresses per configured name whose proxies are remembered.
-const KNOWN_MAX: usize = 256;
+/// The most resolved addresses of one seed for which this proxy remembers which proxy has answered there.
+const SEED_ADDRESSES_MAX: usize = 256;
 
 impl Peers {
     /// Maintains the connections until the proxy ends.
@@ -289,12 +289,12 @@ impl Peers {
         let mut attempts = RetryState::new(self, address.to_owned());
 
         // The proxy that last answered at each resolved address.
-        let mut known: BTreeMap<Remote, NodeName> = BTreeMap::new();
+        let mut proxy_at: BTreeMap<Remote, NodeName> = BTreeMap::new();
         let mut interval = Backoff::new(SEED_INTERVAL_FIRST, SEED_INTERVAL);
         // The first dial uses the listening port. Each later one uses a new port, for the sake of load balancers.
         let mut is_repeat = false;
         while self.wait_until_active().await {
-            let dial_seed = self.dial_seed(endpoints, address, &mut known, tasks, is_repeat);
+            let dial_seed = self.dial_seed(endpoints, address, &mut proxy_at, tasks, is_repeat);
             is_repeat = true;
             let wait = match dial_seed.await {
                 // The seed works, but one of its proxies is lost. Retry soon, instead of after the long interval.
@@ -322,16 +322,18 @@ impl Peers {
             let mut links = self.links.changes();
 
             // The proxies behind this seed that have been connected at some time during this wait.
-            let mut linked = BTreeSet::new();
+            let mut once_connected = BTreeSet::new();
             loop {
                 links.mark_unchanged();
-                let is_linked = |name: &&NodeName| self.links.best(name).is_some();
-                linked.extend(known.values().filter(is_linked));
+                let is_connected = |name: &&NodeName| self.links.best(name).is_some();
+                once_connected.extend(proxy_at.values().filter(is_connected));
 
-                // Shorten a long wait after the loss of a peer. The task of a member does not dial one that has left.
-                // Without any connection, this address is the only way back into the mesh. Also, the proxy behind it
-                // may have no `proxy.peers`, and wait to be dialled.
-                let has_lost_a_peer = self.links.all().is_empty() || !linked.iter().all(is_linked);
+                // After the loss of a peer, dial this seed soon, because no other task may restore the connection:
+                // - The task of a member does not dial a proxy that has left, and expects it to dial when it returns. A
+                //   proxy without `proxy.peers` cannot do that.
+                // - If no peer is connected at all, the seeds are the only way back into the mesh.
+                let has_lost_a_peer =
+                    self.links.all().is_empty() || !once_connected.iter().all(is_connected);
                 if has_lost_a_peer && wait > BACKOFF_MAX {
                     let soon = attempts.wait();
                     tracing::trace!(target: LOG_TARGET, address, wait = ?soon, "dialling a configured address sooner because a peer is not connected");
@@ -367,13 +369,13 @@ impl Peers {
 
     /// Connects to all proxies behind a configured address that are not connected yet, and serves them in `tasks`.
     ///
-    /// `known` records which proxy has answered at each resolved address. With `fresh`, each dial uses a new port.
+    /// `proxy_at` records which proxy has answered at each resolved address. With `fresh`, each dial uses a new port.
     /// Returns an error only if no resolved address leads to a connected proxy or to this one.
     async fn dial_seed(
         self: &Arc<Self>,
         endpoints: &Arc<DialEndpoints>,
         address: &str,
-        known: &mut BTreeMap<Remote, NodeName>,
+        proxy_at: &mut BTreeMap<Remote, NodeName>,
         tasks: &mut Tasks,
         fresh: bool,
     ) -> Result<SeedResult, PeerError> {
@@ -386,14 +388,15 @@ impl Peers {
         let mut result = Err(PeerError::NoAddress(address.to_owned()));
         let own = &self.settings.name;
         let is_connected = |remote: &Remote| {
-            let name = known.get(remote);
+            let name = proxy_at.get(remote);
             name.is_some_and(|name| name == own || self.links.best(name).is_some())
         };
         if resolved.iter().any(is_connected) {
             result = Ok(SeedResult::Known);
         }
 
-        // Skip an address only if it cannot lead to another proxy than the connected one.
+        // An address whose proxy is connected is dialled again, because it may be a load balancer with further proxies
+        // behind it. Skip it only if a proxy advertises it as its own.
         resolved.retain(|remote| !(is_connected(remote) && self.is_advertised(address, remote)));
         tracing::trace!(target: LOG_TARGET, address, remotes = resolved.len(), fresh, "chose the resolved addresses that may lead to an unconnected proxy");
 
@@ -402,21 +405,21 @@ impl Peers {
             (remote, dialled)
         };
         let mut is_incomplete = false;
-        let ended = |(remote, dialled): (Remote, Result<DialledPeer, PeerError>)| {
+        let record_outcome = |(remote, dialled): (Remote, Result<DialledPeer, PeerError>)| {
             // This address has failed, and the proxy that answered there before has no other connection.
             is_incomplete |= dialled
                 .as_ref()
                 .is_err_and(|error| !error.is_normal_close())
-                && known
+                && proxy_at
                     .get(&remote)
                     .is_some_and(|name| self.links.best(name).is_none());
             // A name can keep resolving to new addresses. Later dials fill the map again.
-            if known.len() >= KNOWN_MAX {
-                known.clear();
+            if proxy_at.len() >= SEED_ADDRESSES_MAX {
+                proxy_at.clear();
             }
             match dialled {
                 Ok(peer) => {
-                    known.insert(remote, peer.hellos.peer.name.clone());
+                    proxy_at.insert(remote, peer.hellos.peer.name.clone());
                     result = Ok(SeedResult::New);
                     let peers = self.clone();
                     let endpoints = endpoints.clone();
@@ -427,7 +430,7 @@ impl Peers {
                 }
                 Err(PeerError::Itself) => {
                     tracing::debug!(target: LOG_TARGET, address, %remote, "this address of proxy.peers is this proxy itself");
-                    known.insert(remote, own.clone());
+                    proxy_at.insert(remote, own.clone());
                     result = Ok(*result.as_ref().unwrap_or(&SeedResult::Known));
                 }
                 // The proxy at this address is already connected.
@@ -441,9 +444,9 @@ impl Peers {
             }
         };
 
-        // Starts the attempts at short intervals, and calls `ended` with the outcome of each.
-        Race::PEERS.try_all(resolved, attempt, ended).await;
-        debug_assert!(known.len() <= KNOWN_MAX);
+        // Starts the attempts at short intervals, and calls `record_outcome` with the outcome of each.
+        Race::PEERS.try_all(resolved, attempt, record_outcome).await;
+        debug_assert!(proxy_at.len() <= SEED_ADDRESSES_MAX);
 
         result.map(|found| {
             if is_incomplete {

@@ -41,8 +41,10 @@ impl Router {
         Ok(stream)
     }
 
-    /// Updates the metrics of dials, which omit probes. Requests to resume a stream are counted apart, because clients
-    /// repeat them until one succeeds, and dashboards watch failed dials.
+    /// Updates the metrics of dials, which omit probes.
+    ///
+    /// Requests to resume a stream have their own metric. Clients repeat them until one succeeds, which would inflate
+    /// the number of failed dials on dashboards.
     fn count(&self, request: &DialRequest, path: Path, started: Instant, refused: Option<Reason>) {
         if request.resume().is_some() {
             self.env.metrics.resumed(refused);

@@ -72,8 +72,11 @@ struct Waiting<T> {
     packet: T,
 }
 
-/// When a packet arrived, and what it has overtaken. [`Sequencer::passed`] adjusts the patience from this, once the
-/// packet has proved authentic.
+/// When a packet arrived, and which packets it has overtaken.
+///
+/// For example, packet 7 arrives and waits. Packet 5 arrives 1 ms after it, and packet 6 arrives 3 ms after it. Packet
+/// 7 then has `overtaken` 2 and `lead` 3 ms. [`Sequencer::passed`] raises the patience from these values, but only
+/// after quinn-proto has decrypted packet 7, so that a forged packet has no effect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Arrival {
     at: Instant,
@@ -117,7 +120,7 @@ impl<T> Sequencer<T> {
         let before = index
             .checked_sub(1)
             .and_then(|index| self.waiting.get(index));
-        // A packet that is a duplicate, or whose successors have already passed, does not count as overtaken below.
+        // `false` for a duplicate of a waiting packet, and if a packet with this number or a higher one has passed.
         let is_new = number >= self.next && before.is_none_or(|other| other.number < number);
 
         // A waiting packet with a higher number has overtaken this one. That is only noted here, because neither of
@@ -160,8 +163,8 @@ impl<T> Sequencer<T> {
 
     /// Records an authentic packet that has passed.
     ///
-    /// Packets that could not be decrypted must not change the patience. Even a very late packet can seem to have a
-    /// high number, because its header carries only the last bytes of the number.
+    /// Do not call it for a packet that could not be decrypted, because its number may be wrong. A header carries only
+    /// the low bytes of the number, so a very late packet can seem to be far ahead.
     pub(super) fn passed(&mut self, number: u64, arrival: Arrival) {
         let now = arrival.at;
         self.lower_patience(now);

@@ -109,7 +109,10 @@ impl SendRoom {
         connection.set_send_window(room);
     }
 
-    /// Lowers the limit, so that quinn-proto reports blocked streams as writable only if enough space is free.
+    /// Lowers the limit, so that writers are not woken for a few free bytes.
+    ///
+    /// quinn-proto wakes them when the unacknowledged data is below the limit. If bulk data may use 4 MB, for example,
+    /// this sets 3.5 MB, so a woken writer finds at least [`WAKE_BYTES`] of space.
     pub(super) fn before_wakes(self, connection: &mut Connection, is_yielding: bool) {
         let free = if is_yielding {
             YIELDING_WAKE_BYTES
@@ -154,8 +157,8 @@ impl RecentWrites {
     pub(super) fn is_small_with(&mut self, now: Instant, bytes: usize) -> bool {
         let elapsed = now.saturating_duration_since(self.since);
         if elapsed >= SMALL_TIME {
-            // Only a write ends a period, so a period can last much longer than `SMALL_TIME`. After five times as long,
-            // the transfer counts as over, and this write as the start of something new.
+            // A period ends only at the next write, which may come after a long pause. If the period began five times
+            // `SMALL_TIME` ago or more, its transfer is over, and this write does not continue it.
             self.was_bulk = self.bytes > SMALL_BYTES && elapsed < 5 * SMALL_TIME;
             self.since = now;
             self.bytes = 0;

@@ -44,8 +44,10 @@ impl<'a> Source<'a> {
         self.proto.recv_stream(self.id).read(true).is_ok()
     }
 
-    /// Charges the node's memory budget for each lane that the sender can have filled, until the returned guards are
-    /// dropped. Call it before moving the stream's bytes into a buffer, which frees the lanes but not the memory.
+    /// Keeps the stream's lanes counted against the node's memory budget until the returned guards are dropped.
+    ///
+    /// Call it before moving the stream's bytes into a buffer. Reading a lane removes it from the budget, but its bytes
+    /// would still use memory in that buffer. There is one guard for each lane that the sender may fill.
     pub(super) fn reserve_lanes(&self) -> Vec<LaneGuard> {
         let lanes = self.lanes.as_ref();
         lanes.map_or_else(Vec::new, |lanes| lanes.incoming.reserve(self.id))
@@ -62,8 +64,8 @@ impl<'a> Source<'a> {
     /// Asks the peer to stop sending, and drops the received bytes.
     pub(super) fn stop(&mut self, code: VarInt) -> Result<(), ClosedStream> {
         if let Some(lanes) = &mut self.lanes {
-            // `code` may also announce the length of the opposite direction. That concerns only the stream itself, so
-            // the lanes get the bare reason.
+            // A STOP_SENDING code holds a reason, and may also hold the number of bytes that this side has sent (see
+            // `super::tail`). That number applies only to the stream itself, so the lanes get only the reason.
             lanes.incoming.stop(self.proto, self.id, reason(code));
         }
         self.proto.recv_stream(self.id).stop(code)

@@ -1,8 +1,11 @@
 //! Reports to a peer which services of the agents here fail their health checks, so that it prefers other agents.
 //!
+//! Several processes can be connected under one agent's name, each with its own health. Requests go to the first of
+//! them, so the peer gets the failing services of that one.
+//!
 //! [`super::AgentReporters`] calls [`HealthReporter::changes_of`] at the start of a connection, and when an agent
-//! reports a change. The failing services also change when another process of the agent takes over its dials, so
-//! [`HealthReporter::next`] checks the agents with failures periodically.
+//! reports a change. No such call occurs when another process becomes the first, so [`HealthReporter::next`] checks the
+//! agents with failures periodically.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,7 +23,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// The services that this proxy has reported to one peer.
 pub(super) struct HealthReporter<'a> {
     connections: &'a AgentConnections,
-    /// The last report of each agent of which any process has a failing service.
+    /// The agents to check periodically, each with the failing services that the peer last received. That list is empty
+    /// if only a process other than the first has failures.
     listed: BTreeMap<AgentName, Vec<ServiceName>>,
     check_at: Instant,
 }
@@ -34,7 +38,8 @@ impl<'a> HealthReporter<'a> {
         }
     }
 
-    /// Returns what the peer does not know about `agents`. An empty list means all that are connected.
+    /// Returns an update for each of `agents` whose failing services have changed since the last report. If `agents` is
+    /// empty, checks all connected agents.
     pub(super) fn changes_of(&mut self, agents: &[AgentName]) -> Vec<PeerUpdate> {
         let agents = match agents {
             [] => self.connections.names().iter().map(Into::into).collect(),
@@ -57,8 +62,7 @@ impl<'a> HealthReporter<'a> {
     fn change_of(&mut self, agent: AgentName) -> Option<PeerUpdate> {
         let connections = self.connections.reachable(&agent);
 
-        // Each process of the agent has its own connection. Report the services of the first one, because a request for
-        // a stream reaches that one.
+        // There is one connection for each process, in the order in which requests try them.
         let failing = connections
             .first()
             .map_or_else(Vec::new, |connection| connection.failing());

@@ -57,11 +57,15 @@ pub(crate) struct OpenStream {
     lines: OpenLines,
 }
 
-/// What a stream counts for. A connection to an HTTP target can pass from one site to another.
+/// The accounting of a stream: which site uses it, and how many of its bytes the ledger has counted.
+///
+/// A *site* is a website that this proxy publishes. It can change, because a stream that carries a pooled HTTP
+/// connection can be reused for the requests of another site.
 #[derive(Debug)]
 struct StreamUsage {
     site: Option<Arc<str>>,
-    /// The stream's place in its site's share of the QUIC connection's streams. A socket of this proxy has none.
+    /// Counts the stream against its site's limit of streams, which keeps one site from filling a QUIC connection.
+    /// `None` for a socket of this proxy, which uses no QUIC stream.
     slot: Option<Slot>,
     /// The bytes that were already added to the ledger.
     settled: SampledCounts,
@@ -89,9 +93,7 @@ impl OpenStream {
     pub(crate) fn is_from_peer(&self) -> bool {
         matches!(self.request.entry, DialEntry::Peer)
     }
-}
 
-impl OpenStream {
     /// The transferred bytes; `None` if the stream has just ended.
     pub(crate) fn totals(&self) -> Option<StreamTotals> {
         self.meter.upgrade().map(|meter| meter.totals())
@@ -192,8 +194,8 @@ impl Streams {
         self.open().values().rfind(has_meter).cloned()
     }
 
-    /// Lets an idle pooled HTTP connection count for the site of `request`. Returns `false` if that site has used up
-    /// its share of the QUIC connection's streams, which `limit` returns.
+    /// Reassigns an idle pooled HTTP connection to the site of `request`, so that this site can reuse it. Returns
+    /// `false` if the site already has as many streams on the QUIC connection as `limit` allows.
     ///
     /// A stream that has ended counts for no site, so the result for it is `true`.
     pub(in crate::router) fn move_to_site(
@@ -205,7 +207,8 @@ impl Streams {
         if stream.usage.lock().site.as_ref() == request.site() {
             return true;
         }
-        // Read before the lock, which the end of the stream takes if this is the last reference to its meter.
+        // Do this before locking `usage`. `totals` briefly holds the meter, and if it drops the last reference, the
+        // stream ends on this thread. That locks `usage` too, and would deadlock.
         let Some(totals) = stream.totals() else {
             return true;
         };
@@ -241,7 +244,8 @@ impl Streams {
             .map_or_else(|| agent.clone(), Into::into)
     }
 
-    /// The streams with their ids, oldest first. Those that open meanwhile are left out, so that the pages end.
+    /// Returns the streams with their ids, oldest first, in pages of at most [`PAGE_SIZE`]. Streams that open after
+    /// this call are left out, so that the iteration ends even on a busy proxy.
     pub(crate) fn pages(&self) -> impl Iterator<Item = Vec<(u64, Arc<OpenStream>)>> {
         let mut after = 0;
         let until = self.last.load(Ordering::Relaxed);

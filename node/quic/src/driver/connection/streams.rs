@@ -3,6 +3,8 @@
 //! A fast stream can continue on [lanes](crate::driver::lanes): unidirectional QUIC streams that each have a
 //! flow-control window of their own. `SendStream` and `RecvStream` call these methods instead of quinn-proto, so that
 //! they treat a stream and its lanes as one. The endpoint's task calls them to open lanes and to pass on their events.
+//!
+//! A sender may open lanes only after the receiver has sent a *permit*, which is a short unidirectional stream too.
 
 use std::time::Instant;
 
@@ -47,9 +49,10 @@ impl State {
         Ok(())
     }
 
-    /// Raises the connection's limit for unacknowledged data to that for [small writes](crate::driver::room), so that
-    /// waiting bulk data does not block the next write. The limit need not be restored, because each write of a stream
-    /// sets its own.
+    /// Lets the next write succeed even if large transfers have filled their part of the send window.
+    ///
+    /// This raises the window to the higher limit for [small writes](crate::driver::room). It need not be restored,
+    /// because each write of a stream sets the window anew.
     pub(in crate::driver) fn make_room_for_small_write(&mut self) {
         if let Some(room) = self.room {
             room.before_write(&mut self.proto, true);
@@ -72,8 +75,10 @@ impl State {
         true
     }
 
-    /// Wakes the reader of stream `id`. If the sender has failed and announced a reset, the new data first moves into
-    /// the stream's [tail](crate::driver::tail), a buffer from which the reset cannot drop it.
+    /// Wakes the reader of stream `id`.
+    ///
+    /// A reset makes quinn-proto drop all unread bytes. If the sender has announced one, the new bytes therefore first
+    /// move into a buffer, the stream's [tail](crate::driver::tail).
     pub(super) fn wake_reader(&mut self, id: StreamId) {
         if let Some(tail) = self.tails.get_mut(&id) {
             tail.take_arrived(&mut Source::new(&mut self.proto, &mut self.lanes, id));
@@ -90,8 +95,8 @@ impl State {
         now: Instant,
         writers: &mut Vec<BlockedWriter>,
     ) {
-        // This event means that the peer allows a unidirectional stream, on which this side could permit lanes. Most
-        // peers do, but few connections ever use lanes, so the event must not allocate their state.
+        // `Available` only means that this side may open a unidirectional stream. Most peers allow that, but few
+        // connections ever use lanes, so return before their state is allocated.
         if matches!(event, StreamEvent::Available { .. }) {
             return;
         }
