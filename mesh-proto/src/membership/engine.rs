@@ -3,9 +3,12 @@
 //! [`Membership`](super::Membership) calls foca only through [`Engine`]. foca does no I/O: the packets and timers that
 //! it requests are collected in [`Effects`], which the caller processes afterwards.
 //!
-//! foca sends and receives only bytes, in a layout of its own that stays inside this module. Its packets are converted
-//! to [`Gossip`]. Received updates are filtered and passed to foca as values; only the header, which may have been
-//! readdressed, is encoded for it.
+//! foca sends and receives only bytes, in a layout of its own that stays inside this module:
+//!
+//! - An outgoing packet is decoded into a [`Gossip`], the mesh's own message.
+//! - An incoming [`Gossip`] reaches foca in two parts. The caller filters its updates about members, and passes them as
+//!   values to [`Engine::apply`]. It then passes the header, whose addressee it may have changed, to
+//!   [`Engine::handle`], which encodes it for foca.
 //!
 //! Packets also carry *heads*, the current versions of the members' [routes](crate::routes). foca spreads them as
 //! custom broadcasts.
@@ -41,10 +44,11 @@ const FANOUT: NonZeroUsize = NonZeroUsize::new(3).unwrap();
 const TRANSMISSIONS: NonZeroU8 = NonZeroU8::new(15).unwrap();
 const ONE: NonZeroUsize = NonZeroUsize::MIN;
 
-/// foca's identity of a member. Only `key` is compared: the name, the *epoch*, which numbers the starts of a proxy, and
-/// the *revision*, which numbers its profiles within one start.
+/// foca's identity of a member. Only `key` is compared. It has the name, the *epoch*, which numbers the starts of a
+/// proxy, and the *revision*, which numbers the changes of its [`Profile`] (its self-description) within one start.
 ///
-/// A proxy that is only addressed or asked about has no profile, and never enters foca's list of members.
+/// `profile` is `None` for the addressee of a message, and for the third member of an indirect probe. Such an identity
+/// never enters foca's list of members.
 #[derive(Debug, Clone)]
 pub(super) struct Id {
     pub(super) key: ProfileId,
@@ -111,7 +115,7 @@ impl Runtime<Id> for &mut Effects {
         match notification {
             Notification::Rejoin(_) => self.renewed = true,
             Notification::Defunct => self.defunct = true,
-            // `sync_view` compares the view with foca's list instead, which also contains suspicions.
+            // Not needed: `Membership::sync_view` reads foca's whole list of members, which also shows suspicions.
             Notification::MemberUp(_)
             | Notification::MemberDown(_)
             | Notification::Rename(..)

@@ -7,9 +7,8 @@
 //! - What a connected proxy reports about itself takes precedence over what others report about it.
 //! - A proxy that is missing from a list stays known until its entry expires.
 //!
-//! Live proxies are passed on to the [tracker](crate::tracker), which derives the number of wanted connections from
-//! them. Draining and stopped ones are *retired*: removed from the tracker, so that the pool does not dial (try to
-//! connect to) them.
+//! The [tracker](crate::tracker) derives the number of wanted connections from the live proxies. Draining and stopped
+//! ones are *retired*: removed from the tracker, so that the pool does not dial (try to connect to) them.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -67,7 +66,7 @@ pub(super) struct KnownProxy {
     pub(super) cooldown: Cooldown,
     /// The earliest time at which a reported restart or return of the proxy may reset `cooldown` again.
     pub(super) next_reset_at: Time,
-    /// Whether the last directed dial failed.
+    /// Whether the last dial to one of its advertised addresses failed.
     pub(super) is_unreachable: bool,
 }
 
@@ -115,14 +114,14 @@ impl Pool {
             }
         }
 
-        // The first lists, within a few seconds, are new only to this agent, so it dials at once. Later changes reach
-        // the whole fleet at the same time, and the agents must not all dial the new proxy at once. Each therefore
-        // delays its dials by its own part of the spread, the time that the proxies have announced for this.
-        let is_first = self
+        // A change of the mesh reaches all agents at the same time, and they must not all dial the new proxy at once.
+        // So each agent waits for its own fraction of `spread`, a duration that the proxies announce. The lists of the
+        // first few seconds are exempt, because they are new only to this agent.
+        let is_initial_list = self
             .first_members_at
             .is_some_and(|first| now < first + self.limits.settle);
         if let Some((name, epoch)) = first_change
-            && !is_first
+            && !is_initial_list
         {
             let delay = rendezvous::delay(&self.agent, &name, epoch, self.spread);
             self.pace(now, delay);
@@ -237,9 +236,10 @@ impl Pool {
             || known.generation != member.generation
             || known.group != member.group;
         if (is_restarted || (is_back && has_new_addresses)) && known.next_reset_at <= now {
-            // The earlier failures no longer apply. Changed addresses alone are not sufficient, because two
-            // proxies may permanently report different ones. Repeated restarts are ignored for a while, or
-            // the reporting proxy could control how often this one is dialled.
+            // The proxy has restarted, or has returned at other addresses, so its earlier failures no longer apply. New
+            // addresses alone are not enough, because two proxies may permanently report different ones.
+            // `next_reset_at` limits the rate of resets: a proxy that keeps reporting restarts could otherwise control
+            // how often this one is dialled.
             known.cooldown.reset();
             known.is_unreachable = false;
             known.next_reset_at = now + reset_interval;
@@ -258,9 +258,11 @@ impl Pool {
         is_changed && !self.is_connected(&member.name)
     }
 
-    /// Records a proxy that has just answered as alive, even if other proxies have reported it as gone, so that no
-    /// unnecessary dial is made before its own list arrives. `members_max` does not apply, because the proxy certainly
-    /// exists. Returns whether it is known to be draining, in which case it stays retired.
+    /// Marks a proxy as alive because it has just answered a dial, even if other proxies have reported it as gone. This
+    /// avoids an unnecessary dial before its own list arrives. `members_max` does not apply, because the proxy
+    /// certainly exists.
+    ///
+    /// Returns `true` if the proxy is known to be draining. It then stays retired.
     pub(super) fn record_reached(&mut self, now: Time, reached: &ReachedProxy) -> bool {
         let ttl = DEFAULT_TTL.min(self.limits.ttl_max);
         let Some(known) = self.members.get_mut(&reached.proxy) else {

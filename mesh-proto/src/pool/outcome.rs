@@ -1,16 +1,22 @@
 //! Handles the driver's reports to the [pool](super): a *dial* (an attempt to connect to a proxy) was answered, a dial
 //! has failed, or a connection has ended.
 //!
-//! Each outcome updates the [tracker](crate::tracker). There, a *lease* identifies a dial and then its connection, and
-//! *claims* a proxy while it is the one connection to that proxy. Each outcome also starts or ends the wait before the
-//! next dial to the same destination. That destination depends on the kind of the dial:
+//! Each outcome updates the [tracker](crate::tracker). There, a *lease* identifies a dial and then its connection. A
+//! lease *claims* a proxy while it is the one connection to that proxy. A proxy is *desired* if it is alive and of the
+//! newest generation (rollout).
 //!
-//! | dial | value in `Pool::dials` | waits |
+//! Each outcome also starts or ends a backoff. Which one depends on the kind of the dial:
+//!
+//! | dial | value in `Pool::dials` | backoff |
 //! |---|---|---|
 //! | *directed* to one proxy | the proxy's name | the cooldown of that proxy |
-//! | to a configured address, which may lead to any proxy | `None` | `configured_failures` and `duplicates` |
+//! | to a configured address, which may lead to any proxy | `None` | `configured_failures` or `duplicates` |
 //!
-//! Either kind can belong to a [move](super::rebalance), which is one extra dial to a better proxy.
+//! A configured address is often a load balancer. A dial to it is a *duplicate* if it reaches a proxy that is already
+//! connected or is not needed.
+//!
+//! Either kind of dial can belong to a [move](super::rebalance): one extra dial, to replace a working connection by one
+//! to a proxy that this agent ranks higher.
 
 use std::time::Duration;
 
@@ -31,11 +37,11 @@ impl Pool {
         reached: ReachedProxy,
         jitter: &mut dyn JitterSource,
     ) -> Verdict {
-        let Some(directed) = self.dials.remove(&lease) else {
+        let Some(dialled_proxy) = self.dials.remove(&lease) else {
             return Verdict::Duplicate;
         };
 
-        let has_others = self.in_use().next().is_some();
+        let has_other_connections = self.in_use().next().is_some();
         let proxy = reached.proxy.clone();
         self.supersede(&reached);
         let is_move = self.is_move(lease);
@@ -45,7 +51,7 @@ impl Pool {
             reached,
             since: now,
             rtt: Duration::ZERO,
-            via_configured_address: directed.is_none(),
+            via_configured_address: dialled_proxy.is_none(),
             settled: false,
             released: false,
             is_replaced: false,
@@ -56,15 +62,15 @@ impl Pool {
         if is_claimed {
             self.connections.insert(lease, connection);
         }
-        // The connection is rejected if the dial does not accept this proxy, if another connection claims it, or if it
-        // is not a desired one (live, and of the newest generation) and there are enough other connections.
+        // Reject the connection if it got no claim, or if its proxy is not desired and there are enough other
+        // connections.
         if !is_claimed || self.is_superfluous(lease) {
             self.tracker.release(lease);
             self.connections.remove(&lease);
-            match directed {
+            match dialled_proxy {
                 // The proxy that was dialled is still not connected, and would otherwise be dialled again at once.
-                Some(directed) if !self.is_connected(&directed) => {
-                    self.cool_down(now, &directed, jitter);
+                Some(dialled) if !self.is_connected(&dialled) => {
+                    self.cool_down(now, &dialled, jitter);
                 }
                 None if !is_move => self.configured_duplicate(now, jitter),
                 // A connected proxy is not dialled again, and a move has waits of its own.
@@ -85,25 +91,25 @@ impl Pool {
             // `lift` ends the wait, but keeps the count of failures until the connection has lasted a few seconds.
             known.cooldown.lift();
             // Only a directed dial shows that the advertised addresses work.
-            known.is_unreachable &= directed.is_none();
+            known.is_unreachable &= dialled_proxy.is_none();
         }
-        match directed {
+        match dialled_proxy {
             // Another proxy has answered at the address of the one that was dialled.
-            Some(directed) if directed != proxy => self.cool_down(now, &directed, jitter),
+            Some(dialled) if dialled != proxy => self.cool_down(now, &dialled, jitter),
             Some(_) => {}
             None => {
                 self.configured_failures.lift();
                 if self.is_desired(&proxy) {
-                    // The address has led to a missing proxy, so the count of dials in a row that found none starts
-                    // anew.
+                    // The address has led to a missing proxy, which ends a series of duplicates. `misses` is the length
+                    // of that series.
                     self.duplicates.reset();
                     self.misses = Some(0);
-                    if has_others {
+                    if has_other_connections {
                         // The agent is reachable already, so its next dial there waits for the *spread*, the time over
                         // which the proxies want a fleet's dials to arrive.
                         self.duplicates.wait_until(now + self.spread);
                     }
-                } else if has_others {
+                } else if has_other_connections {
                     // The connection is kept, but a desired proxy is still missing, so the address waits as after a
                     // duplicate.
                     self.configured_duplicate(now, jitter);
@@ -142,8 +148,8 @@ impl Pool {
                 }
                 self.cool_down(now, &proxy, jitter);
             }
-            // A dial to a configured address has failed. That of a move starts no wait, because the wait would delay
-            // the dials after a loss.
+            // A dial to a configured address has failed. A move starts no backoff here, because that would also delay
+            // the dials that replace a lost connection.
             Some(None) if !self.is_move(lease) => self.configured_failed(now, jitter),
             Some(None) | None => {}
         }
@@ -151,8 +157,9 @@ impl Pool {
             self.move_failed(now);
         }
 
-        // The pool has treated a silent connection as lost since it fell silent, so no wait starts now. `record_lost`
-        // remembers the proxy for later probes, and a *setback* delays moves to it.
+        // A *silent* connection is one whose packets are no longer acknowledged. The pool already treats it as lost, so
+        // no backoff starts now. `record_lost` remembers the proxy for later probes, and `record_setback` delays moves
+        // to it.
         if let Some(connection) = self.silent.remove(&lease) {
             self.record_lost(now, &connection);
             let reached = &connection.reached;

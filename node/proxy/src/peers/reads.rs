@@ -61,10 +61,12 @@ const SMALL_ANSWER_BYTES_MAX: usize = 64 << 10;
 /// admin listener have the rest.
 const ROUNDS_MAX: usize = 48;
 
-/// The most concurrent reads of peers that a proxy serves: in all, for users, and for users without the right `read`.
-/// Such a user gets an *own view*, which has only their own streams and agents.
+/// The most reads that a proxy serves at once.
 const SERVED_MAX: usize = 32;
+/// The most of those that are on behalf of users.
 const SERVED_USERS_MAX: usize = 24;
+/// The most of those that are for users without the right `read`. Such a user gets an *own view*, which has only their
+/// own streams and agents.
 const SERVED_OWN_VIEWS_MAX: usize = 12;
 
 /// Creates the reports that peers read.
@@ -234,7 +236,7 @@ impl PeerReader {
         merge: Merge<'_>,
     ) -> Coverage {
         let links = self.links.all();
-        let mut coverage = self.unconnected(&links);
+        let mut coverage = self.initial_coverage(&links);
         // Without a permit, or if the request does not fit into a frame, no read is sent and each peer is missing.
         let permit = self.rounds.try_acquire();
         let opening = self.env.hooks.encode(&PeerOpening::Read(read)).ok();
@@ -279,7 +281,7 @@ impl PeerReader {
 
     /// Returns the coverage before any peer has answered. Only this proxy counts as answered, and the proxies that have
     /// none of the `links` are missing. One that has left the mesh in an orderly way is not missing.
-    fn unconnected(&self, links: &[Arc<PeerLink>]) -> Coverage {
+    fn initial_coverage(&self, links: &[Arc<PeerLink>]) -> Coverage {
         let mut coverage = Coverage {
             complete: true,
             answered: vec![self.settings.name.to_string()],
@@ -297,21 +299,23 @@ impl PeerReader {
             }
         }
 
-        // A proxy that was never reached, or has been down for long, is not a member, and shows only as a failing
-        // address of `proxy.peers`. But such an address may also be just another way to a known proxy. It therefore
-        // counts as missing only if no member advertises it, and either there are fewer members than addresses, or a
-        // former member has advertised it.
+        // A proxy that was never reached, or has been down for long, is not a member. Its only trace is an address in
+        // `proxy.peers` that fails. But a failing address may also be a second address of a known proxy. So it counts
+        // as a missing proxy only if no member advertises it, and one of these is true:
+        // - `proxy.peers` has more addresses of other proxies than there are members.
+        // - A former member has advertised it.
         let config = self.settings.config();
         let advertises = |profile: &Profile, address: &String| {
             profile.addresses.contains(address) || profile.peer_addresses.contains(address)
         };
-        // Proxies often share one list, and one behind a NAT may not reach its own address.
+        // Skip this proxy's own address. Proxies often share one `proxy.peers`, and one behind a NAT may not reach
+        // itself.
         let own = self.membership.own();
-        let others = config
+        let peer_addresses = config
             .peers
             .iter()
             .filter(|address| !advertises(&own, address));
-        let lacks_members = members.len() < others.clone().count();
+        let lacks_members = members.len() < peer_addresses.clone().count();
 
         let mut former = self.history.peers();
         former.retain(|peer| {
@@ -319,7 +323,7 @@ impl PeerReader {
                 .iter()
                 .all(|member| member.profile.name != peer.name)
         });
-        for address in others.filter(|address| self.links.failure(address).is_some()) {
+        for address in peer_addresses.filter(|address| self.links.failure(address).is_some()) {
             let is_advertised = members
                 .iter()
                 .any(|member| advertises(&member.profile, address));

@@ -8,7 +8,8 @@
 //!   [lists](super::lists).
 //! - [`AgentReporters`] follows the agents that are connected to it.
 //!
-//! The same task notifies the peer if this proxy considers it dead, or knows a later start of its name.
+//! The same task notifies the peer if this proxy considers it dead, or knows a proxy of the same name with a higher
+//! *epoch*. The epoch numbers the starts of a proxy, so the peer is then an outdated process.
 
 use std::sync::Arc;
 
@@ -33,8 +34,10 @@ struct OwnStateReporter<'a> {
     peers: &'a Peers,
     link: &'a PeerLink,
     /// Whether the two proxies compare their access rules.
-    is_compared: bool,
+    compares_access: bool,
+    /// This proxy's description of itself, as last sent.
     sent_profile: Profile,
+    /// The hashes of this proxy's certificate, deny list and config, as last sent.
     sent_digests: OwnDigests,
     lists: ListSender,
     /// Whether the peer was asked to report the round-trip times to its agents.
@@ -88,9 +91,9 @@ impl OwnStateReporter<'_> {
             updates.push(PeerUpdate::WantsRoundTrips(self.wants_round_trips));
         }
 
-        // The relayed entries are those that a proxy passes on beside its own deny list. They too are read before the
-        // deny list and sent after it. If an entry has moved from them to the deny list, the peer thus never lacks it
-        // in both.
+        // Proxies that share a config also *relay* a second list of deny entries to each other (see `adopter.rs`). An
+        // entry can move from that list to the deny list, and the peer must always have it in one of them. So the
+        // relayed list too is read before the deny list, and sent after it.
         let relayed = (is_config_new || are_denials_new)
             .then(|| peers.entries_to_relay(&self.link.name))
             .flatten();
@@ -99,7 +102,7 @@ impl OwnStateReporter<'_> {
             updates.extend(self.lists.relayed_parts(entries));
         }
         updates.extend(self.lists.snapshot_report(&snapshot));
-        if self.is_compared {
+        if self.compares_access {
             updates.extend(
                 self.lists
                     .access_parts(&peers.settings.access_summary.now()),
@@ -107,7 +110,8 @@ impl OwnStateReporter<'_> {
         }
 
         let digests = peers.own_digests();
-        // Only the proxy that has dialled the connection has `dialled`, and replaces the connection.
+        // A new certificate needs a new handshake, which is up to the proxy that has dialled the connection. Only that
+        // proxy has `dialled`.
         if let Some(certificates) = &self.link.dialled {
             // If this proxy has a new certificate, this marks the connection for replacement.
             certificates.check_own(digests.certificate);
@@ -136,22 +140,22 @@ impl Peers {
     /// Sends the peer each change since the hello, which had `sent_profile` and `sent_digests`. Ends with the
     /// connection.
     ///
-    /// With `is_compared`, the changes include the summary of the access rules. The receiving task sets `dead` when the
-    /// peer must be notified that it is considered dead, or that its name has a later start.
+    /// With `compares_access`, the changes include the summary of the access rules. The receiving task sets `dead` when
+    /// the peer must be notified that it is considered dead, or that its name has a later start.
     pub(super) async fn send_updates(
         self: Arc<Self>,
         link: Arc<PeerLink>,
         mut send: SendStream,
         sent_profile: Profile,
         sent_digests: OwnDigests,
-        is_compared: bool,
+        compares_access: bool,
         mut dead: watch::Receiver<DeadReport>,
     ) {
         let epoch = sent_profile.epoch;
         let mut own = OwnStateReporter {
             peers: &self,
             link: &link,
-            is_compared,
+            compares_access,
             sent_profile,
             sent_digests,
             lists: ListSender::after_hello(sent_digests),
@@ -208,7 +212,7 @@ impl Peers {
             return None;
         }
         let (epoch, revision) = (*dead.borrow_and_update())?;
-        // The epoch identifies a start. One above that of the link belongs to a later start of the peer's name.
+        // An epoch above that of the link means that a newer process uses the peer's name.
         Some(PeerFrame::TakenForDead(if epoch > link.epoch {
             TakenForDead::later_start(epoch, self.membership.state(&link.name))
         } else {

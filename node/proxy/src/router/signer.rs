@@ -1,4 +1,5 @@
-//! Dials of the signer, which need no grant.
+//! Requests to the agent that renews certificates. Opening a stream to it (a *dial*) needs no grant in the access
+//! rules.
 //!
 //! The *signer* is the agent that `tls.renew` names. It renews certificates, and offers an HTTP API as its target
 //! `service:renew`. Every identity with a certificate must be able to renew it, so the access check of a dial exempts
@@ -114,7 +115,8 @@ impl Router {
         self.settings.config().renewal.signer.clone()
     }
 
-    /// The agent that `request` takes for the signer, if it dials `service:renew` in this cluster with a certificate.
+    /// Returns the agent that `request` dials, if it is a request for `service:renew` in this cluster from a principal
+    /// with a certificate. That agent need not be the configured signer.
     fn requested_signer(&self, request: &DialRequest) -> Option<NodeName> {
         if !renewal::is_target(&request.target) || !renewal::has_certificate(&request.principal) {
             return None;

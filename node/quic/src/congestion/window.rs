@@ -1,9 +1,12 @@
 //! Takes packets from quinn-proto within the congestion window, but bypasses quinn-proto's pacer.
 //!
-//! Connections are paced by `driver/pacer.rs`, so the pacer of quinn-proto must not delay them too. No setting turns
-//! quinn-proto's pacer off; it is off only while the window is above 4 GiB. So [`SendWindow`] enforces the real window
-//! itself. It computes how many packets certainly fit, and requests at most that many while the window is *lifted*.
-//! `driver/transmit.rs` calls it for each batch of packets.
+//! Connections are paced by `driver/pacer.rs`, so the pacer of quinn-proto must not delay them too. It has no off
+//! switch, but it is inactive while the window is above 4 GiB. So for each batch of `driver/transmit.rs`,
+//! [`SendWindow`] does this:
+//!
+//! 1. It computes how many packets certainly fit into the real window.
+//! 2. It *lifts* the window: the controller pretends that it is unlimited.
+//! 3. It requests at most that many packets from quinn-proto, and restores the window.
 //!
 //! quinn-proto owns the controller, so this file shares two flags with the controller's `window` method:
 //!
@@ -37,7 +40,7 @@ impl SendWindow {
         segments: usize,
         packets: &mut Vec<u8>,
     ) -> Option<Transmit> {
-        let window = self.bytes(proto.congestion_state());
+        let window = self.refresh_window(proto.congestion_state());
         // The window is unlimited over WebSocket, or if the driver has lifted it to send the close of the connection.
         // quinn-proto does not pace then, and there is no limit to enforce.
         let Some(signals) = self.0.as_ref().filter(|_| window < UNLIMITED_WINDOW) else {
@@ -49,7 +52,7 @@ impl SendWindow {
         // quinn-proto sends only while the bytes in flight stay below the window, hence the extra byte.
         let free_packets = window.saturating_sub(in_flight + 1) / u64::from(mtu).max(1);
 
-        // `self.bytes` has just queried the window itself. Only a query by quinn-proto must count for `was_asked`.
+        // `refresh_window` has just queried the window itself. Only a query by quinn-proto must count for `was_asked`.
         signals.was_asked.store(false, Relaxed);
 
         // If no packet fits, the real window stays in force and quinn-proto decides. It knows which packets are exempt
@@ -90,7 +93,7 @@ impl SendWindow {
 
     /// Returns the window of `controller` in bytes, and updates the cached signals if they belong to another
     /// controller.
-    fn bytes(&mut self, controller: &dyn Controller) -> u64 {
+    fn refresh_window(&mut self, controller: &dyn Controller) -> u64 {
         if let Some(signals) = &self.0 {
             signals.was_asked.store(false, Relaxed);
         }

@@ -88,12 +88,14 @@ pub(super) struct State {
     pub(super) readers: PerStream<Waker>,
     /// Tasks that wait for space to write.
     pub(super) writers: PerStream<BlockedWriter>,
-    /// The unread bytes of streams whose sender has failed, and has announced at which offset they break off.
+    /// The unread bytes of streams that the peer is about to reset. They are kept here, because quinn-proto drops
+    /// unread bytes when the reset arrives.
     pub(super) tails: PerStream<Tail>,
     /// The extra streams that give fast streams a larger window ([`super::lanes`]). `None` until one side permits the
     /// other to open some.
     pub(super) lanes: Option<Box<Lanes>>,
-    /// The most streams that the peer will be allowed to open. It only determines the limit for the peer's UDP flows.
+    /// The most streams that the peer will be allowed to open. This field enforces nothing on streams: the limit for
+    /// the peer's UDP flows is derived from it.
     pub(super) streams_max: u32,
     /// The datagram queues of tunnelled UDP traffic. `None` until the first [UDP flow](super::flows).
     pub(super) flows: Option<Box<Flows>>,
@@ -220,7 +222,8 @@ impl ConnectionInner {
         let mut writers = Vec::new();
         let mut has_traffic = false;
         while let Some(event) = state.proto.poll() {
-            // Traffic is data of users. Without UDP flows, datagrams are the gossip of proxies, which does not count.
+            // Only data of users counts as traffic. On a connection without UDP flows, datagrams carry only the
+            // membership gossip of proxies.
             has_traffic |= matches!(event, Event::Stream(StreamEvent::Readable { id }) if carries_traffic(id))
                 || (matches!(event, Event::DatagramReceived) && state.flows.is_some());
 
@@ -249,16 +252,17 @@ impl ConnectionInner {
                     }
                 }
                 Event::Stream(StreamEvent::Stopped { id, error_code }) => {
-                    // The code of a STOP_SENDING can also announce where the peer's own direction breaks off. A tail
-                    // then keeps the bytes up to there, because the peer's reset would drop the unread ones.
+                    // A peer that is about to reset its own direction first sends STOP_SENDING, with the length of that
+                    // direction encoded in the error code. Keep the bytes up to that length in a `Tail`, so that the
+                    // reset does not drop them.
                     let window = state.stream_window_bytes;
                     if let Some(tail) = Tail::announced(&mut state.source(id), error_code, window) {
                         state.tails.insert(id, tail);
                         state.wake_reader(id);
                     }
 
-                    // The peer reads no more, so the stream's lanes end too. `reason` removes the announcement from the
-                    // code.
+                    // The peer reads no more, so the stream's lanes end too. `reason` extracts the plain error code,
+                    // without the length.
                     if let Some(lanes) = &mut state.lanes {
                         lanes
                             .outgoing

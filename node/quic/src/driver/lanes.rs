@@ -34,7 +34,7 @@ use self::outgoing::OutgoingLanes;
 pub(super) use self::tuning::WindowTuner;
 use super::connection::PerStream;
 
-/// The most lanes that a stream may have beyond the window that its reader is in.
+/// The most lanes of one stream that may wait behind the part that its reader is reading.
 const LANES_MAX: u64 = 7;
 
 /// The number of unidirectional streams that a peer may open once the connection uses lanes, besides the lanes

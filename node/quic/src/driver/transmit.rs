@@ -23,8 +23,8 @@ const DATAGRAM_BYTES_MAX: usize = 65_000;
 
 /// Maximum packets in one send call.
 ///
-/// A receiver reads up to three such batches at once, so 126 packets can wait in one of its streams. The stream's
-/// buffer for them grows by doubling, and would double once more at 128 packets.
+/// A receiver reads up to three batches at once, so 3 * 42 = 126 packets can wait in one of its streams. That stays
+/// just below 128, at which the stream's buffer would double in size.
 const PACKETS_MAX: usize = 42;
 
 /// Bytes that a connection may send in one turn (one poll of the endpoint's task) before others have theirs: three full
@@ -70,11 +70,13 @@ pub(super) fn send(
         return Sent::Blocked;
     }
 
-    // Pass two facts to the congestion controller: how many recent small writes there are, for which it keeps its
-    // window smaller, and whether the peer sends bulk data too, which delays the peer's acknowledgements.
+    // Report recent small writes to the congestion controller. It keeps its window smaller for them, so that they wait
+    // behind less bulk data.
     if let Some(small_writes) = state.schedule.begin_turn(now, state.proto.min_rtt()) {
         congestion::set_yielding(state.proto.congestion_state(), small_writes);
     }
+
+    // Also report whether the peer sends bulk data, because that delays the peer's acknowledgements.
     let totals = || {
         let stats = state.proto.stats();
         Totals {
@@ -89,25 +91,26 @@ pub(super) fn send(
     // Two kinds of work wait until quinn-proto has nothing to send: streams that request a lane (a further flow-control
     // window), and the queued datagrams of tunnelled UDP flows. `use_idle_path` then starts them.
     let lanes = state.lanes.as_ref();
-    let has_requests = lanes.is_some_and(|lanes| lanes.outgoing.has_requests());
-    let wants_idle_path = has_requests || state.flows.is_some();
+    let has_lane_requests = lanes.is_some_and(|lanes| lanes.outgoing.has_requests());
+    let has_work_for_idle_path = has_lane_requests || state.flows.is_some();
     let pace = Pace::of(&state.proto, timer_delay);
     let mtu = state.proto.current_mtu();
-    // On a path that delivers only small packets, all packets are padded to full size. The peer then gets no
-    // acknowledgements, and notices the failure too. The close stays small, so that it still arrives.
+    // If the path drops our full-size packets but delivers small ones, the peer still gets our acknowledgements and
+    // considers the path healthy. Padding all packets to full size makes it notice the failure too. The close stays
+    // small, so that it still arrives.
     let is_padded = state.silence.pads_all_packets() && !state.proto.is_closed();
 
     let mut sent = 0;
     while sent < BYTES_PER_TURN {
-        let paced = state.pacer.packets(now, pace);
+        let pacer_allowance = state.pacer.packets(now, pace);
         // The pacer's deadline queues the connection again. A close leaves without waiting for it.
-        if paced == 0 && !state.proto.is_closed() {
+        if pacer_allowance == 0 && !state.proto.is_closed() {
             return Sent::All;
         }
         let segments = (DATAGRAM_BYTES_MAX / usize::from(mtu).max(1))
             .min(state.schedule.batch(PACKETS_MAX))
             .min(socket.max_transmit_segments())
-            .min(paced);
+            .min(pacer_allowance);
         packets.clear();
         if let Some(flows) = &mut state.flows {
             // Pass queued datagrams to quinn-proto, unless the streams have not had their share of the path yet.
@@ -127,7 +130,7 @@ pub(super) fn send(
             state.pacer.sent(0);
             // quinn-proto asks for the congestion window only if it has data, so this tells an idle connection from one
             // whose window is full.
-            let is_idle = wants_idle_path && !state.window.was_asked();
+            let is_idle = has_work_for_idle_path && !state.window.was_asked();
             return if is_idle && use_idle_path(state, now) {
                 Sent::More
             } else {

@@ -60,7 +60,7 @@ pub(super) fn spawn(
         instance: context.pool.instance,
         timeout_ms: new.offer.timeout_ms,
     };
-    // The node's memory budget counts the bytes that the stream keeps towards this client.
+    // The stream keeps sent bytes until they are acknowledged. The node's memory budget charges them to this client.
     let client: Weak<dyn StreamClient> = Arc::<_>::downgrade(&new.dial) as _;
     let tasks = context.resumable.tasks.clone();
 

@@ -37,7 +37,8 @@ pub(super) struct RoundTripReporter<'a> {
 }
 
 impl<'a> RoundTripReporter<'a> {
-    /// Creates the reporter. `peer` belongs to the connection to the peer, and shows whether the peer requests reports.
+    /// Creates the reporter. `peer` is the round-trip state of the peer's connection. Only its flag is used, which
+    /// shows whether the peer requests reports.
     pub(super) fn new(connections: &'a AgentConnections, peer: &RoundTrips) -> Self {
         Self {
             connections,

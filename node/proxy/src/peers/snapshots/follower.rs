@@ -1,8 +1,10 @@
-//! The rules of a follower, the proxy that copies the config of a source.
+//! Decides which versions of a shared config this proxy takes, if it is a *follower*: a proxy that copies its config
+//! from another proxy, its *source*.
 //!
-//! A *snapshot* is one version of that config, and a follower's *copy* is the files in force there. The *lineage* is a
-//! snapshot's ancestry, and *covers* another lineage if it equals it or descends from it. [`crate::peers::snapshots`]
-//! has the state, and defines the other terms.
+//! A *snapshot* is one version of the source's config files and deny list. The *copy* is the files that are in force at
+//! the follower. The *lineage* is a snapshot's ancestry: `a.covers(b)` means that `a` equals `b` or descends from it.
+//! Both proxies send each other a *report* that describes their last snapshot. [`crate::peers::snapshots`] has the
+//! state.
 //!
 //! A follower takes each snapshot of its source that descends from its own, so it never returns to an older config.
 //! `start/follow.rs` calls these methods in order:
@@ -35,21 +37,25 @@ impl Snapshots {
     pub(super) fn refresh_follower(&self, state: &mut State, source: &NodeName) -> Option<Closure> {
         state.offer = None;
         if state.saved.source.as_ref() == Some(&self.settings.name) {
-            // This proxy was a source itself, and discards its snapshot. The operator has chosen the other source,
-            // which would stop admitting clients if this proxy reported changes that it lacks.
+            // This proxy was a source before the operator made it a follower, so discard its own snapshot. If it
+            // reported that snapshot, the new source would consider itself outdated and stop admitting clients.
             state.saved = SavedSnapshot::default();
             self.changes.notify();
         }
-        // Once after each change of the saved snapshot, and when this proxy becomes a follower.
+        // Enforce the saved deny list, unless that is already done. The flag is clear after the saved snapshot has
+        // changed, and when this proxy has just become a follower.
         if !std::mem::replace(&mut state.has_inherited, true) {
             self.inherit(self.denials_of(&state.saved));
         }
 
         // The start is over when this follower has applied or rejected the snapshot that the source offers now.
-        let has_last = self.offered(source).is_some_and(|(link, report)| {
+        let has_offered_snapshot = self.offered(source).is_some_and(|(link, report)| {
             report.lineage == state.saved.lineage && self.has_adopted_relayed(&link)
         });
-        state.is_starting &= !(has_last && (state.saved.is_current || state.rejection.is_some()));
+        let is_applied_or_rejected = state.saved.is_current || state.rejection.is_some();
+        if has_offered_snapshot && is_applied_or_rejected {
+            state.is_starting = false;
+        }
         match state.is_starting {
             true => Some(Closure::Starting),
             false => state.saved.copy.is_none().then_some(Closure::NoCopy),
@@ -102,8 +108,10 @@ impl Snapshots {
         report.is_offer_of(source).then_some((link, report))
     }
 
-    /// Like [`Self::offered`], if this follower should apply that snapshot and has not. That includes one that it has
-    /// rejected, but none that lacks changes which this follower has.
+    /// Returns the connection to the source and its report, if this follower should fetch the offered snapshot.
+    ///
+    /// The snapshot must cover the follower's own, and must not be in force yet. A rejected snapshot is therefore still
+    /// wanted.
     pub(crate) fn wanted(&self) -> Option<(Arc<PeerLink>, Arc<SnapshotReport>)> {
         let (link, report) = self.offered(self.settings.config().follow.as_ref()?)?;
         let saved = &self.state.lock().saved;
@@ -131,8 +139,10 @@ impl Snapshots {
         self.inherit(list);
     }
 
-    /// Records a snapshot after the attempt to apply it. `snapshot.copy` must have the files that are now in force: the
-    /// earlier ones if there is a `rejection`, which is the reason why the new ones could not be applied.
+    /// Records a snapshot after the attempt to apply it. `rejection` is the reason if that attempt has failed.
+    ///
+    /// The caller sets `snapshot.copy` to the files that are now in force. After a rejection, those are the earlier
+    /// files.
     pub(crate) fn record(&self, mut snapshot: SavedSnapshot, rejection: Option<String>) {
         let mut state = self.state.lock();
         let own = env!("CARGO_PKG_VERSION");

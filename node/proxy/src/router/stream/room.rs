@@ -1,8 +1,9 @@
-//! Gives a visitor a stream to a site even if another client address has taken the site's whole share.
+//! Keeps one client address from locking the other visitors out of a site.
 //!
-//! Each site may use only a share of the streams of a QUIC connection, counted in [slots](mesh_io::slots). One address
-//! could take all of them, and lock the other visitors out. To *make room*, the proxy then closes a connection of that
-//! address, which is thereby *displaced*.
+//! A *site* is a service that an ingress (a listener of the proxy) publishes, and its clients are *visitors*. Each site
+//! may use only a share of the streams of a QUIC connection, and each stream takes one [slot](mesh_io::slots) of that
+//! share. If address A holds most slots and none is free for visitor B, the proxy *makes room*: it closes one
+//! connection of A, which is thereby *displaced*.
 //!
 //! A dial takes its slot with [`take_now`] before it opens its stream. Only the ingresses know which visitor uses which
 //! stream, and the router must not import them, so it reaches them through [`MakeRoom`].
@@ -19,19 +20,20 @@ use mesh_io::tasks::or_pending;
 
 use crate::router::{DialEntry, DialRequest, Router};
 
-/// The ingresses, which know the visitors that use the streams.
+/// The router's interface to the ingresses. A `backend` identifies the agents and the target of a site.
 pub(crate) trait MakeRoom: Debug + Send + Sync {
-    /// Closes a connection of an address other than `client` that has over half of `capacity` streams to `target`.
-    /// Returns whether there was one.
-    fn free_stream(&self, target: ApplicationId, capacity: usize, client: IpAddr) -> bool;
+    /// Looks for an address other than `client` that holds over half of the `capacity` streams to `backend`, and closes
+    /// one of its connections. Returns whether it closed one.
+    fn free_stream(&self, backend: ApplicationId, capacity: usize, client: IpAddr) -> bool;
 
     /// Whether the setting `make_room` is on at an ingress. The name of an ingress is its listen address.
     fn is_enabled(&self, ingress: ListenRange) -> bool;
 
-    /// Counts a stream that a peer has forwarded for `client`. Completes when that stream must give way.
+    /// Counts a stream that another proxy has forwarded for `client`. Completes when that stream is displaced, and must
+    /// close.
     fn hold_forwarded(
         self: Arc<Self>,
-        target: ApplicationId,
+        backend: ApplicationId,
         client: IpAddr,
     ) -> BoxFuture<'static, ()>;
 }
@@ -40,7 +42,9 @@ impl Router {
     /// Tries to close a connection of another address for the visitor of `request`. Returns whether it did.
     pub(in crate::router) fn free_stream(&self, request: &DialRequest, capacity: usize) -> bool {
         let visit = self.visit(request);
-        visit.is_some_and(|(room, backend, client)| room.free_stream(backend, capacity, client))
+        visit.is_some_and(|(ingresses, backend, client)| {
+            ingresses.free_stream(backend, capacity, client)
+        })
     }
 
     /// Returns whether a peer to which the dial is forwarded must make room for this visitor, as this proxy would. The
@@ -48,22 +52,28 @@ impl Router {
     pub(in crate::router) fn peer_makes_room(&self, request: &DialRequest) -> bool {
         let ingress = request.ingress_and_site().0;
         let visit = self.visit(request).zip(ingress);
-        visit.is_some_and(|((room, ..), ingress)| room.is_enabled(ingress))
+        visit.is_some_and(|((ingresses, ..), ingress)| ingresses.is_enabled(ingress))
     }
 
     /// Counts a stream that a peer has forwarded for a visitor, and completes when it must close to make room. Never
     /// completes for other streams.
     pub(in crate::router) fn displaced(&self, request: &DialRequest) -> impl Future<Output = ()> {
         let visit = self.visit(request);
-        or_pending(visit.map(|(room, backend, client)| room.hold_forwarded(backend, client)))
+        or_pending(
+            visit.map(|(ingresses, backend, client)| ingresses.hold_forwarded(backend, client)),
+        )
     }
 
-    /// Returns the ingresses, the id of the site's agents and target, and the visitor's address. Returns `None` unless
-    /// the dial is for the visitor of a site.
+    /// Returns the ingresses, the site's backend and the visitor's address. Returns `None` unless the dial is for the
+    /// visitor of a site.
     fn visit(&self, request: &DialRequest) -> Option<(Arc<dyn MakeRoom>, ApplicationId, IpAddr)> {
         // A forwarded dial names no site, but it has a `backend` only if the sender wants room made for it.
-        let may_be_of_site = request.site().is_some() || matches!(request.entry, DialEntry::Peer);
-        let backend = request.extensions.backend.filter(|_| may_be_of_site)?;
+        let is_site_or_forwarded =
+            request.site().is_some() || matches!(request.entry, DialEntry::Peer);
+        let backend = request
+            .extensions
+            .backend
+            .filter(|_| is_site_or_forwarded)?;
         Some((
             self.room.get()?.upgrade()?,
             backend,
@@ -75,8 +85,8 @@ impl Router {
 /// Takes a slot without waiting: a free one, or one that `make_room` frees. `make_room` receives the capacity of the
 /// limit, and returns whether it has closed a connection.
 ///
-/// After a connection was closed, the slot is taken without the limit. A waiting dial would join the queue for slots,
-/// in which the displaced address would get its slot back.
+/// After `make_room` has closed a connection, this takes a slot beyond the limit. If it waited for the freed slot
+/// instead, the displaced address could be ahead in the queue and get that slot back.
 pub(crate) fn take_now(
     slots: &Slots,
     application: Application,
