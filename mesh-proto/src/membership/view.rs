@@ -65,11 +65,11 @@ impl KnownMember {
         }
     }
 
-    /// The answer to a peer whose profile is dead or conflicts with this entry: the peer must take a revision above the
-    /// one in the answer.
+    /// The answer that makes a peer rejoin with a higher revision, because it is listed as dead or its profile
+    /// conflicts with this entry.
     ///
-    /// The answer has this entry's revision plus `ahead`. A peer that receives a revision above its own also concludes
-    /// that another process may use its name.
+    /// The answer contains this entry's revision plus `ahead`, and the peer must choose a revision above that. If the
+    /// answer is above the peer's current revision, the peer also learns that another process may use its name.
     fn dead(&self, ahead: u32) -> PeerAdmission {
         PeerAdmission::Dead {
             epoch: self.profile.epoch,
@@ -140,7 +140,7 @@ impl Membership {
                 if is_same_identity && known.swim == swim && known.incarnation == incarnation {
                     continue;
                 }
-                // The head is the version of the member's routes, which a new start numbers from zero again.
+                // `heads` has the version of each member's route table. A restarted member counts from zero again.
                 if known.profile.epoch != profile.epoch {
                     self.heads.remove(name);
                 }
@@ -183,7 +183,7 @@ impl Membership {
         }
     }
 
-    /// Restarts the suspicions, which were cleared when another process superseded this proxy.
+    /// Starts a new suspicion for each suspect in the view. The old ones were cleared when this proxy was superseded.
     pub(super) fn restart_suspicions(&mut self) {
         let suspects = self
             .view
@@ -303,12 +303,13 @@ impl Membership {
             if is_hello && known.id() > id {
                 return known.dead(0);
             }
-            // The same holds for two profiles with one revision. The answer is one revision ahead, because the sender
-            // would not recognize its own revision as a conflict.
+            // Two different profiles with the same revision also indicate a lost state or a clone. The sender detects a
+            // conflict only from a revision above its own, so the answer adds 1.
             if is_hello && known.id() == id && *known.profile != peer {
                 return known.dead(1);
             }
-            // Gossip can overtake a frame that follows the hello. The peer is accepted, and the newer profile stays.
+            // This is no hello, so the old revision is harmless: gossip has delivered the newer profile first. The peer
+            // is accepted, and the newer profile stays.
             if known.id() > id {
                 return PeerAdmission::Taken;
             }

@@ -2,11 +2,12 @@
 //!
 //! A pool that [rebalances](super::rebalance) prefers near proxies, but an agent cannot afford to measure the round
 //! trip to each one. It measures few proxies itself, over its connections and with [probes](super::probe). Each of
-//! those reports its round trips to its peers, which bound the agent's distance to the others:
+//! those reports its round trips to its peers, which bound the agent's distance to the others. For example, the agent
+//! measures 10 ms to proxy A:
 //!
-//! - A peer close to the measured proxy is as far away as that proxy. The measurement *covers* such a peer, so one
-//!   measurement usually covers a zone.
-//! - Any peer is at least as far away as the difference of the two round trips.
+//! - A reports 2 ms to B. B is so close to A that it counts as 10 ms away too. The measurement of A *covers* B, and
+//!   usually the whole zone.
+//! - A reports 80 ms to C. C is then at least 70 ms away, the difference of the two. This is a *lower bound*.
 //!
 //! Tier 0 has the proxies that are [near](is_near), that is, about as near as the nearest one. Tier 1 has those that
 //! are near among the rest, and so on. Each poll of the pool updates the tiers ([`Pool::update_tiers`]). The pool reads
@@ -132,8 +133,8 @@ pub(super) struct Distances {
     tiers: BTreeMap<NodeName, usize>,
     /// The desired proxies that may be near, and that no measurement covers.
     unknown: Vec<NodeName>,
-    /// The measured proxies whose measurements are much longer than the lower bounds from other measurements, and that
-    /// would be near at those bounds. They are probed again.
+    /// The proxies that are probed again because their measurement may be too long. Such a proxy was measured at, say,
+    /// 90 ms, while the lower bound from other proxies is 5 ms, which would be near.
     doubtful: Vec<NodeName>,
 }
 
@@ -188,7 +189,7 @@ impl Distances {
     }
 
     /// As [`Self::at_least`], but without the measurements by probes, which have few samples.
-    fn surely_at_least(&self, proxy: &NodeName) -> Option<Duration> {
+    fn at_least_by_connections(&self, proxy: &NodeName) -> Option<Duration> {
         let used = self
             .measured
             .values()
@@ -213,7 +214,7 @@ impl Distances {
             // The measurement is doubtful if the lower bound allows the proxy to be near, and the measured distance is
             // clearly longer than that bound.
             if self.measured.contains_key(name)
-                && let Some((distance, bound)) = distance.zip(self.surely_at_least(name))
+                && let Some((distance, bound)) = distance.zip(self.at_least_by_connections(name))
                 && !is_far(&bound)
                 && !is_near(distance, bound, false)
             {
@@ -232,8 +233,9 @@ impl Distances {
         // Each round moves the nearest of the remaining proxies into the next tier.
         let mut tier = 0;
         while let Some(nearest) = rest.iter().map(|(_, distance, _)| *distance).min() {
-            // A proxy that was in this tier stays in it within a wider margin. The numbers of the tiers change when a
-            // zone is lost or returns, so the earlier number of this tier is taken from its nearest proxies.
+            // A proxy that was already in this tier gets the wider margin. But the tier may have had another number:
+            // when the nearest zone is lost, tier 1 becomes tier 0. `earlier_tier` is that old number, the lowest one
+            // among the proxies that are within the normal margin now.
             let earlier_tier = rest
                 .iter()
                 .filter(|(_, distance, _)| is_near(*distance, nearest, false))
@@ -306,8 +308,8 @@ impl Pool {
     ) {
         let RoundTrips { own, peers } = round_trips;
         // An agent that connects to all proxies has no choice to make, and needs no round trips of peers.
-        let chooses = self.count() > 0;
-        let is_relevant = |peer: &NodeName| chooses && self.members.contains_key(peer);
+        let has_choice = self.count() > 0;
+        let is_relevant = |peer: &NodeName| has_choice && self.members.contains_key(peer);
 
         let covered = self.distances.distance(proxy);
         let measured = &mut self.distances.measured;
@@ -368,9 +370,9 @@ impl Pool {
     pub(super) fn update_tiers(&mut self) {
         // A move that has opened its connection still needs the tiers, to choose the connection to release, even if
         // rebalancing was switched off meanwhile.
-        let chooses = self.count() > 0 && (self.rebalances() || self.has_moved());
+        let has_choice = self.count() > 0 && (self.rebalances() || self.has_moved());
         let mut desired = Vec::new();
-        if chooses && !self.distances.measured.is_empty() {
+        if has_choice && !self.distances.measured.is_empty() {
             let known = |name: &str| self.members.get_key_value(name).map(|(name, _)| name);
             desired.extend(self.tracker.desired().filter_map(|name| known(name)));
         }
@@ -386,13 +388,15 @@ impl Pool {
     /// 2. the far proxies, up to the first one that is connected;
     /// 3. the other near proxies, and then the other far ones.
     ///
-    /// So if the best proxy of a kind is unreachable, its place goes to another one of the same kind.
+    /// For example, with two wanted connections, near proxies N1 to N3, far ones F1 and F2, and connections to N2 and
+    /// F1, the order is N1, N2, F1, N3, F2. So if the best near or far proxy is unreachable, its place goes to another
+    /// one of the same kind.
     pub(super) fn order_by_distance(&self, names: &mut [&NodeName]) {
         if names.iter().all(|name| self.distances.tier(name) == 0) {
             return;
         }
         names.sort_by_key(|name| self.distances.tier(name));
-        let Some(near_wanted) = self.near_beside_far() else {
+        let Some(near_wanted) = self.near_connections_wanted() else {
             return;
         };
 
@@ -421,13 +425,13 @@ impl Pool {
             .partition(|name| self.distances.tier(name) == 0);
         far.is_empty()
             && self
-                .near_beside_far()
+                .near_connections_wanted()
                 .is_some_and(|wanted| near.len() >= wanted)
     }
 
     /// The number of wanted connections to near proxies, which is all but one. `None` if fewer than two connections are
     /// wanted, because then none is reserved for a far proxy.
-    fn near_beside_far(&self) -> Option<usize> {
+    fn near_connections_wanted(&self) -> Option<usize> {
         self.tracker.want().checked_sub(1).filter(|near| *near > 0)
     }
 }

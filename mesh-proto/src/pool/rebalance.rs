@@ -4,8 +4,10 @@
 //! [distance](super::distances) and by a [hash](super::rendezvous). An unconnected proxy that ranks above a connected
 //! one is a *better* proxy.
 //!
-//! A *move* is one dial (attempt to connect) more than the wanted number, to a better proxy. When its connection has
-//! been open for a few seconds (has *settled*), the lowest-ranked connection is [released](super::release) as surplus.
+//! A *move* replaces a connection with one to a better proxy. For example, the ranking is A, B, C, and an agent that
+//! wants two connections has A and C. It dials (connects to) B as a third. When that connection has been open for a few
+//! seconds (has *settled*), it [releases](super::release) C.
+//!
 //! A move begins when all of this is true:
 //!
 //! - The proxy has been better for its *hold time*. That time grows with the proxy's *setbacks*: failed moves to it,
@@ -16,8 +18,8 @@
 //!   all at once.
 //! - No [probe](super::probe) of an unknown distance is pending, unless the last one has failed.
 //!
-//! If the advertised addresses fail and the agent has reached all its proxies through a load balancer, it *searches*:
-//! it dials the balancer until that leads to the proxy.
+//! A move first dials the addresses that the better proxy advertises. If these fail, and the agent has reached all its
+//! proxies through a load balancer, it *searches*: it dials the balancer again and again until it reaches that proxy.
 //!
 //! Only *desired* proxies are ranked: the live ones of the newest generation. The *spread* is a duration, announced by
 //! the proxies, over which the agents of a fleet distribute their dials.
@@ -114,7 +116,7 @@ enum Step {
 struct Move {
     /// The proxies that it accepts.
     to: Vec<NodeName>,
-    /// How many dials to configured addresses may follow.
+    /// How many more times it may dial the load balancer, that is, a configured address.
     search_dials: usize,
 }
 
@@ -247,8 +249,8 @@ impl Pool {
                 && let Some(setbacks) = state.setbacks.get_mut(&name)
                 && now < setbacks.last + SETBACK_MEMORY
             {
-                // The proxy has restarted, or has become better again. Its setbacks are renewed, because the agent has
-                // no connection to it that could show further ones while it continues to flap.
+                // The proxy has restarted, or has become better again, so it may still be flapping. Without a
+                // connection to it, the agent cannot count new setbacks. It keeps the old ones from expiring instead.
                 setbacks.last = now;
             }
             let since = unchanged.map_or(now, |proxy| proxy.since);
@@ -367,7 +369,8 @@ impl Pool {
 
     /// The better proxies to which a move may begin now, the best first.
     ///
-    /// A proxy is left out if the agent would not keep it once all these moves are complete.
+    /// Only as many are returned as the agent would keep. If it wants one connection and two better proxies are due,
+    /// that is only the higher-ranked one.
     fn destinations(&self, now: Time, is_usable: impl Fn(&NodeName) -> bool) -> Vec<NodeName> {
         let is_due = |name| self.move_time(name).is_some_and(|time| time <= now);
         self.desired_by_rank()

@@ -220,8 +220,8 @@ impl OwnRoutes {
         Some(frame)
     }
 
-    /// The difference between the state at `from` and the latest later one for which it fits into a frame. `None` if
-    /// the log does not cover that state.
+    /// Builds a delta from the state at `from`, with as many of the following changes as fit into a frame. Returns
+    /// `None` if the log no longer covers `from`.
     fn delta(&self, from: u64) -> Option<RoutesFrame> {
         let mut to = from;
         let mut bytes = 0;

@@ -77,15 +77,22 @@ impl ForwardError {
 pub async fn socket(mut socket: Box<dyn Socket>, tunnel: TunnelStream) -> Result<(), ForwardError> {
     // The socket is reset on every early exit, including cancellation and panics.
     socket.set_reset_on_close(true);
-    let keeps_error = true;
-    let Err(failure) = run(&mut socket, tunnel, |socket| socket.broken(), keeps_error).await else {
+    let reads_report_write_errors = true;
+    let Err(failure) = run(
+        &mut socket,
+        tunnel,
+        |socket| socket.broken(),
+        reads_report_write_errors,
+    )
+    .await
+    else {
         socket.set_reset_on_close(false);
         return Ok(());
     };
     // If the tunnel has failed, the socket still works. It must send what was written to it before it is dropped,
     // because the reset discards unsent bytes.
     if let ForwardError::Stream(_) = failure.error {
-        Box::pin(deliver_written(&mut socket, failure.is_io_whole)).await;
+        Box::pin(deliver_written(&mut socket, failure.has_io_received_all)).await;
     }
     Err(failure.error)
 }
@@ -161,12 +168,12 @@ where
     S: AsyncRead + AsyncWrite + Unpin,
 {
     // A plain byte stream cannot report a failure while it is not read, so its watch never completes.
-    let keeps_error = false;
+    let reads_report_write_errors = false;
     run(
         io,
         tunnel,
         |_| Box::pin(std::future::pending()),
-        keeps_error,
+        reads_report_write_errors,
     )
     .await
     .map_err(|failure| failure.error)
@@ -176,19 +183,20 @@ where
 struct Failure {
     error: ForwardError,
     /// Whether the byte stream has received all bytes from the tunnel, and their end of file.
-    is_io_whole: bool,
+    has_io_received_all: bool,
 }
 
 /// Forwards between `io` and `tunnel` until both directions have ended. After a failure, it delivers the remaining
 /// bytes and ends the tunnel; the caller closes `io`.
 ///
-/// `watch` creates a future that completes when `io` fails, for the times in which `io` is not read. `keeps_error`
-/// means that reads of `io` also report the failure of an earlier write, like those of a [`Socket`].
+/// `watch` creates a future that completes when `io` fails, for the times in which `io` is not read.
+/// `reads_report_write_errors` is true if, after a failed write, reads of `io` fail too and do not return a plain end
+/// of file. That holds for a [`Socket`].
 async fn run<S>(
     io: &mut S,
     mut tunnel: TunnelStream,
     watch: impl Fn(&S) -> BoxFuture<'static, ()>,
-    keeps_error: bool,
+    reads_report_write_errors: bool,
 ) -> Result<(), Failure>
 where
     S: AsyncRead + AsyncWrite + Unpin,
@@ -233,24 +241,24 @@ where
         &mut tunnel,
         &mut to_tunnel,
         &mut from_tunnel,
-        keeps_error,
+        reads_report_write_errors,
     ))
     .await;
     Err(Failure {
         error,
-        is_io_whole: from_tunnel.end == End::Done,
+        has_io_received_all: from_tunnel.end == End::Done,
     })
 }
 
 /// Delivers the bytes that the failed side had sent before the failure, and ends the tunnel. The delivery is given up
-/// if it makes no progress for [`DELIVERY_GRACE`]. `keeps_error` is as in [`run`].
+/// if it makes no progress for [`DELIVERY_GRACE`]. `reads_report_write_errors` is as in [`run`].
 async fn deliver_rest<S>(
     error: &ForwardError,
     io: &mut S,
     tunnel: &mut TunnelStream,
     to_tunnel: &mut SocketToTunnel,
     from_tunnel: &mut TunnelToSocket,
-    keeps_error: bool,
+    reads_report_write_errors: bool,
 ) where
     S: AsyncRead + AsyncWrite + Unpin,
 {
@@ -260,7 +268,8 @@ async fn deliver_rest<S>(
             // If a write has consumed the error, reads of `io` report a plain end of file, which must not be forwarded
             // as an orderly end. A broken pipe is the exception: it means that the peer had already ended its direction
             // in order.
-            to_tunnel.is_end_failure = !keeps_error && error.kind() != io::ErrorKind::BrokenPipe;
+            to_tunnel.is_end_failure =
+                !reads_report_write_errors && error.kind() != io::ErrorKind::BrokenPipe;
             while_moving(|cx| {
                 let polled = to_tunnel.poll(cx, io, &mut tunnel.send);
                 let sent = tunnel.meter().totals().sent_bytes;

@@ -204,7 +204,7 @@ impl Dialer {
         };
 
         // Completes when this connection is silent and an untried one is not. The attempt is then abandoned.
-        let superseded = async {
+        let should_abandon = async {
             loop {
                 quic.until_silence_is(true).await;
                 if self
@@ -219,7 +219,7 @@ impl Dialer {
         };
 
         let result = pending
-            .request(dial, until, superseded, &context.budget)
+            .request(dial, until, should_abandon, &context.budget)
             .await;
         // After a timeout, later dials prefer the other connections.
         connection.set_timed_out(matches!(result, Err(DialFailure::Timeout)));

@@ -311,9 +311,9 @@ impl Router {
             let message = "this proxy is about to leave: try again, and the load balancer will choose another one";
             return Err(Refusal::new(Reason::Draining, message));
         }
-        // A *closure* is the reason why this proxy admits no one: its copy of the config that the proxies share may be
-        // outdated. Renewals of certificates are exempt, and so are forwarded dials, which the peer has checked against
-        // its own config.
+        // `closure` is set while this proxy admits no clients, because its copy of the shared config may be outdated.
+        // Two kinds of dials still pass: renewals of certificates, and dials from a peer, which has checked them
+        // against its own config.
         if let Some(closure) = self.lifecycle.closure()
             && !matches!(request.entry, DialEntry::Peer)
             && !self.is_renewal(request)

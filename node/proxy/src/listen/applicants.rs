@@ -94,8 +94,8 @@ impl Applicant {
 impl QuicAcceptor {
     /// Serves the connection of an applicant until it ends.
     ///
-    /// An applicant dials the signer with the protocol of users. With any other protocol it is refused, except that an
-    /// enrolling machine may run the connection check of `mesh doctor`.
+    /// `purpose` is the protocol that the client has chosen. An applicant must connect as a user to dial the signer.
+    /// Any other purpose is refused, except that an enrolling machine may run the connection check of `mesh doctor`.
     pub(crate) async fn serve_applicant(
         &self,
         connection: &Connection,

@@ -92,8 +92,8 @@ struct State {
     /// Whether the proxy has started without a usable list of followers. A source then cannot know whom to wait for,
     /// and waits until the deadline.
     lacks_followers: bool,
-    /// The id under which a source publishes snapshots in the lineage. It is drawn at random for the first snapshot
-    /// that the source publishes during this start.
+    /// A random id of this start of a source, drawn when it first publishes. Snapshots are numbered within it, because
+    /// a source that was restored from a backup would otherwise reuse the numbers of other snapshots.
     run: Option<u64>,
     /// Set while this proxy is a source, even a closed one.
     offer: Option<Offer>,
@@ -168,8 +168,8 @@ impl Snapshots {
     pub(crate) async fn run(self: Arc<Self>) {
         let mut own = self.settings.changes();
         let mut peers = self.links.changes();
-        // The wait at the start can end when deny entries of peers come into force, and the list of followers shrinks
-        // when the operator makes this proxy forget one.
+        // A starting source waits until each follower has reported, and that follower's deny entries are in force here.
+        // So the wait can also end when such entries are adopted, or when the operator removes a follower.
         let mut adopted = self.settings.adoption.denials.changes();
         let mut forgotten = self.history.changes.watch();
         let deadline = self.lifecycle.started + self.settings.config().join_deadline;
@@ -214,8 +214,8 @@ impl Snapshots {
 
     fn refresh_locked(&self, state: &mut State) {
         let config = self.settings.config();
-        // The arms are a follower, a source, and a proxy that is neither. `sharing.files` has the files that a source
-        // offers, but at a follower its copy, so `follow` decides first.
+        // A proxy with `follow` is a follower, even if it has `sharing.files`: those are then its copy. Otherwise a
+        // proxy with such files is a source, and offers them.
         let (source, closure) = match (&config.follow, &config.sharing.files) {
             (Some(source), _) => (Some(source), self.refresh_follower(state, source)),
             (None, Some(files)) => (Some(&self.settings.name), self.refresh_source(state, files)),
@@ -249,8 +249,8 @@ impl Snapshots {
 
         // `set_closure` returns whether the closure has changed.
         if self.lifecycle.set_closure(closure) {
-            // The empty edit raises the version of the config. Idle connections to targets are valid only for one
-            // version, so a closed proxy cannot serve a request on one that it opened earlier.
+            // A closed proxy must not serve requests on pooled connections to targets. Those are valid for only one
+            // version of the config, and this empty edit raises the version.
             self.settings.config.edit(|_| {});
             if let Some(closure @ (Closure::NoCopy | Closure::Behind)) = closure {
                 tracing::warn!(target: LOG_TARGET, "{closure}");

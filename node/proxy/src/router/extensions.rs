@@ -1,4 +1,4 @@
-//! The private fields of a dial request that travel to the next node, as extensions of its [`Dial`] frame.
+//! The optional fields of a *dial* (a request for a stream) that travel to the next node in its [`Dial`] frame.
 //!
 //! [`DialExtensions::write`] runs when this proxy passes a dial on, and [`DialExtensions::read`] when it receives one.
 //! Not every node may see or set every field, so both depend on the kind of [`Neighbour`]. Both conversions are here,
@@ -18,15 +18,17 @@ pub(crate) struct DialExtensions {
     pub(crate) aliases: AliasRule,
     /// The address of the ingress's client, which distinguishes clients of one principal.
     pub(crate) client: Option<IpAddr>,
-    /// The site or target whose streams are limited together, so that it cannot fill a connection.
+    /// A hash of the site, or of the target if there is no site. Dials with the same value share one limit of streams,
+    /// so that they cannot fill a QUIC connection.
     pub(super) application: Option<ApplicationId>,
-    /// Identifies the agents and the target of a site, as its ingress counts them. If one client address holds most
-    /// streams of a backend, a proxy may end one of them for another client (see `stream/room.rs`).
+    /// Identifies the *backend* of a site: its agents and its target. If one client address holds most streams to a
+    /// backend, a proxy may end one of them to *make room* for another client (see `stream/room.rs`).
     pub(super) backend: Option<ApplicationId>,
     /// The dial is a *probe*, which only tests the path, as for `mesh explain`. Its result is logged, but it is not
     /// counted, and a refusal is not remembered.
     pub(crate) is_probe: bool,
-    /// The caller that has requested a probe. Without `is_probe`, this is the claim of another cluster.
+    /// The caller that has requested the probe, for the log. If it is set without `is_probe`, another cluster has
+    /// marked the dial as a probe, and this proxy logs that claim without trusting it.
     pub(crate) requester: Option<Arc<str>>,
 }
 
@@ -60,8 +62,7 @@ impl DialExtensions {
         } else {
             AliasRule::Allow
         });
-        // A client must not choose the share of streams for which its dial counts, so the id comes from its
-        // destination.
+        // A client could evade the limit of streams by sending a new id with each dial, so the id is computed here.
         if sender == Neighbour::Client {
             read.application = Some(ApplicationId::of((&dial.agent, &dial.target)));
         } else {
@@ -77,8 +78,8 @@ impl DialExtensions {
         read
     }
 
-    /// Adds the extensions that `receiver` needs. `makes_room` returns whether a peer may end other streams of the
-    /// backend for this client.
+    /// Adds the extensions that `receiver` needs. `makes_room` returns whether a peer may end a stream of another
+    /// client to make room for this one.
     pub(super) fn write(
         &self,
         mut dial: Dial,

@@ -6,7 +6,7 @@
 //! [`super::transmit`] asks a [`Pacer`] before each batch of packets.
 //!
 //! Timers on Windows fire up to 15.6 ms late, which would delay even a short reply that the pacer holds back.
-//! [`TimerDelays`] detects such timers. The pacer then allows bursts that are larger by the data of that delay.
+//! [`TimerDelays`] detects such timers. The pacer then adds `rate * delay` bytes to the size of a burst.
 
 use std::ops::Range;
 use std::time::{Duration, Instant};
@@ -15,7 +15,7 @@ use quinn_proto::Connection;
 
 use crate::congestion::PACING_WAIT_MAX;
 
-/// After a pause, the data of this time may leave at once. Timers have a resolution of a millisecond.
+/// After a pause, a burst may have as many bytes as the rate allows in this time. It is the resolution of timers.
 const BURST_TIME: Duration = Duration::from_millis(1);
 
 /// A connection that is served late makes up for at most this much lost time.

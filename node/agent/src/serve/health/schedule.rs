@@ -145,7 +145,8 @@ impl Schedule {
         self.assert_invariants();
     }
 
-    /// Ends a check whose result a reload has outdated. If the service still has a check, that is due now.
+    /// Ends a check whose result is outdated because of a reload. The next check is due now, unless the reload has
+    /// removed the service.
     pub(super) fn repeat(&mut self, name: &ServiceName, now: Instant) {
         if self.stop(name).is_some() && self.offsets.contains_key(name) {
             self.queues[QUICK].waiting.insert((now, name.clone()));

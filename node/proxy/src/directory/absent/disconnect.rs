@@ -180,10 +180,10 @@ impl Disconnect {
 
         // Only a proxy that has seen the agent itself knows when its certificate ends.
         let is_hearsay = later.certificate_end.is_none() && !later.is_forgotten();
-        let knows_more = is_hearsay && earlier.connection.is_some();
-        // The time of a `ProxyStopped` record can be early by `REFRESH_INTERVAL`. It therefore matches a much later
-        // record, and takes that record's time.
-        if knows_more
+        let only_earlier_has_details = is_hearsay && earlier.connection.is_some();
+        // A proxy that has crashed may have last written its `ProxyStopped` record `REFRESH_INTERVAL` before the crash.
+        // So a much later record can describe the same disconnect, and has the more accurate time.
+        if only_earlier_has_details
             && earlier.cause == DisconnectCause::ProxyStopped
             && gap < REFRESH_INTERVAL + LATE_REPORT_WINDOW
         {
@@ -191,7 +191,7 @@ impl Disconnect {
                 seen: later.seen,
                 ..earlier
             }
-        } else if (knows_more || earlier.is_forgotten()) && gap < LATE_REPORT_WINDOW {
+        } else if (only_earlier_has_details || earlier.is_forgotten()) && gap < LATE_REPORT_WINDOW {
             earlier
         } else {
             later

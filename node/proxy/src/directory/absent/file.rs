@@ -28,7 +28,8 @@ const FILE_BYTES_MAX: u64 = 64 << 20;
 /// How long changes are collected before a write.
 const WRITE_DELAY: Duration = Duration::from_secs(1);
 
-/// The pause after a write, for each of its records. It limits the writes to about 20 kB/s in a fleet of any size.
+/// After a write, the next one waits this long for each record in the file: 10 s for 1,000 agents. That limits the
+/// writes to about 20 kB/s in a fleet of any size.
 const PAUSE_PER_RECORD: Duration = Duration::from_millis(10);
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);

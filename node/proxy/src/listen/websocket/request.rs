@@ -55,7 +55,8 @@ pub(crate) struct AcceptedRequest {
 /// Returns whether a request to an ingress comes from a node. The path must match exactly, because all other paths
 /// belong to the sites.
 pub(crate) fn is_from_node<B>(request: &Request<B>) -> bool {
-    request.uri().path() == PATH && lists(request, header::SEC_WEBSOCKET_PROTOCOL, SUBPROTOCOL)
+    request.uri().path() == PATH
+        && header_contains(request, header::SEC_WEBSOCKET_PROTOCOL, SUBPROTOCOL)
 }
 
 impl WebSocketServer {
@@ -164,10 +165,10 @@ impl WebSocketServer {
 
         let is_upgrade = request.method() == Method::GET
             && request.version() == Version::HTTP_11
-            && lists(request, header::CONNECTION, "upgrade")
-            && lists(request, header::UPGRADE, "websocket")
-            && lists(request, header::SEC_WEBSOCKET_VERSION, "13")
-            && lists(request, header::SEC_WEBSOCKET_PROTOCOL, SUBPROTOCOL)
+            && header_contains(request, header::CONNECTION, "upgrade")
+            && header_contains(request, header::UPGRADE, "websocket")
+            && header_contains(request, header::SEC_WEBSOCKET_VERSION, "13")
+            && header_contains(request, header::SEC_WEBSOCKET_PROTOCOL, SUBPROTOCOL)
             && headers.contains_key(header::SEC_WEBSOCKET_KEY);
         if !is_upgrade {
             return Err((
@@ -202,7 +203,7 @@ impl WebSocketServer {
 }
 
 /// Whether the comma-separated values of the header `name` include `word`, ignoring case.
-fn lists<B>(request: &Request<B>, name: HeaderName, word: &str) -> bool {
+fn header_contains<B>(request: &Request<B>, name: HeaderName, word: &str) -> bool {
     let values = request
         .headers()
         .get_all(name)

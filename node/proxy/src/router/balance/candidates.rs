@@ -28,7 +28,8 @@ const CANDIDATES_MAX: usize = 1024;
 /// The maximum number of cached lists of candidates.
 pub(in crate::router) const LISTS_MAX: usize = 4096;
 
-/// Identifies a list of candidates: its agents as text, the target, and the client whose grants apply.
+/// Identifies a list of candidates: its agents as text, the target, and the client whose *grants* (the rules that allow
+/// it to dial) apply.
 pub(in crate::router) type ListKey = (String, DialTarget, Actor);
 
 /// The connected agents of a site or port, each list ordered by name.
@@ -115,7 +116,8 @@ impl Router {
         let mut standby = choice
             .standby
             .map_or_else(BTreeSet::new, |selector| self.selected_agents(selector));
-        // An agent that both selectors match is a standby, unless the standby pattern covers all main agents.
+        // An agent that both selectors match is a standby: `web-9` with the main agents `web-*` and the standby
+        // `web-9`. But if the standby pattern covers the whole main one, the agent is main, or none would be left.
         standby.retain(|name| choice.is_standby(&name.clone().into(), self.cluster()));
         main.retain(|name| !standby.contains(name));
         [main, standby]
@@ -202,8 +204,10 @@ impl Router {
         agents.iter().any(is_ready)
     }
 
-    /// Chooses among the agents in the best condition: the less loaded of two random ones, or the one that ranks
-    /// highest for the `sticky` address. Reorders `agents`.
+    /// Chooses one of the agents in the best condition. Reorders `agents`.
+    ///
+    /// Without `sticky`, it takes the less loaded of two random agents. `sticky` is the address of a client that should
+    /// always reach the same agent: it gets the agent with the highest hash of that address and the agent's name.
     pub(in crate::router) fn choose<'a>(
         &self,
         agents: &mut [&'a NodeName],

@@ -10,9 +10,9 @@
 //! Before it chooses an agent, [`Attempts`](super::Attempts) gets [`Router::distances`] and passes them to
 //! [`Router::keep_near`].
 //!
-//! Nearness is computed twice. [`Distances::updated`] compares with the nearest of all candidates, and only remembers
-//! who gets the wider margin. [`Router::keep_near`] makes the decision, and compares with the nearest agent that is
-//! worth trying now, so that a failed agent does not hide the farther ones.
+//! For example, with agents at 2, 5 and 80 ms, `keep_near` keeps the first two. If both have failed, it measures the
+//! margin from the third, and keeps that too. The flag in [`Distances`] ignores failures, and only decides which agents
+//! get the wider margin.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -60,13 +60,13 @@ impl Distances {
         else {
             return Self::default();
         };
-        // If the nearest agent was not near last time, it has just appeared or come closer. The others were then near
-        // only for lack of it, so they do not keep the wider margin.
-        let (_, keeps_margins) = self.of(nearest_agent);
+        // When a much nearer agent appears, traffic should move to it. So the wider margins apply only if the nearest
+        // agent was already near in the previous result.
+        let (_, was_nearest_near) = self.of(nearest_agent);
         let nearest = *nearest;
         let entries = round_trips.into_iter().map(|(agent, round_trip)| {
             let (_, was_near) = self.of(&agent);
-            let is_near = is_near(round_trip, nearest, keeps_margins && was_near);
+            let is_near = is_near(round_trip, nearest, was_nearest_near && was_near);
             (agent, (round_trip, is_near))
         });
         Self(entries.collect())

@@ -1,9 +1,13 @@
 //! Lets sticky clients leave a target that has stopped responding.
 //!
-//! A *sticky* client is always sent to the same agent, chosen by its address, because the target there holds its
-//! session. A timeout may be caused by one slow URL, and a client that moves loses its session. Each client therefore
-//! moves only after a timeout of its own, or after another target has answered a request that this one had dropped. It
-//! stays away only while the target responds to no other request for the site, and at most for [`ABSENCE_MAX`].
+//! A *sticky* client is always sent to the same agent, chosen by its address, because the target behind that agent
+//! holds its session. A client that *leaves* the agent is sent to another one, and loses its session. One slow URL must
+//! not cost all clients their sessions, so each client leaves on its own, in one of two cases:
+//!
+//! - Its request has timed out.
+//! - The target has dropped its request, and another target has then answered it.
+//!
+//! The client returns as soon as the target responds to any request for the site, or after [`ABSENCE_MAX`].
 //!
 //! [`Attempts`](super::Attempts) reports the responses and timeouts, and calls [`Stalls::avoided`] before each choice
 //! of an agent.
@@ -73,7 +77,7 @@ impl Stalls {
         true
     }
 
-    /// Reverts [`Self::leave`].
+    /// Reverts [`Self::leave`]. Called when the request times out at the next agent too, so the first was not at fault.
     pub(in crate::router) fn come_back(
         &self,
         client: IpAddr,

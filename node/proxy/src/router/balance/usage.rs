@@ -35,7 +35,7 @@ struct UsageTables {
     /// The open connections and requests of clients: one for each [`AgentLoad`], with no entry for zero. Idle streams
     /// of a pool do not count: an agent with one more of them would not be chosen until they expire.
     loads: HashMap<NodeName, usize>,
-    /// The end of the last pause, and the lengths of further ones.
+    /// When the last pause ends or has ended, and the backoff that yields the length of the next one.
     pauses: HashMap<(NodeName, DialTarget), (Instant, Backoff)>,
     /// The requests that a target has dropped or has let time out since its last success.
     unanswered: HashMap<(NodeName, DialTarget), u32>,

@@ -86,8 +86,13 @@ impl PeerLookups {
 }
 
 impl Router {
-    /// The connected peers that claim an agent, in the order in which to try them: silent peers last, draining ones
-    /// before those, then by round-trip time, including the reported one to the agent, and round-robin among equals.
+    /// Returns the connected peers that claim an agent, in the order in which to try them. The criteria, the most
+    /// important first:
+    ///
+    /// - Peers that answer come before *silent* ones, whose path to the agent is open but does not answer.
+    /// - Peers that stay come before draining ones.
+    /// - A shorter round trip to the agent, through the peer, comes first.
+    /// - Equal peers take turns.
     pub(crate) fn claimants(&self, agent: &AgentName) -> Vec<Arc<PeerLink>> {
         let holders = self.directory.routes_of(agent).holders(agent);
         let turn = self.lookups.turn.fetch_add(1, Ordering::Relaxed);

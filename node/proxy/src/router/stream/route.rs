@@ -35,7 +35,7 @@ pub(crate) struct StreamRoute {
     onward_rtt: Option<Duration>,
     /// The rate towards the agent that the next proxy has reported, if any.
     onward_bytes_per_second: Option<u32>,
-    /// See [`Stream::direct_peer`].
+    /// The address of the target, if this proxy has connected to it itself.
     pub(crate) direct_peer: Option<SocketAddr>,
 }
 
@@ -52,8 +52,8 @@ impl Router {
             };
         };
 
-        // The stream does not store its hop, so this looks for the connection that carries it. That may be a
-        // superfluous connection to a peer, which new dials no longer use.
+        // The stream does not store its hop, so this looks for the connection that carries it. That includes the
+        // *superfluous* connections to peers: duplicates that new dials no longer use.
         let here = self.directory.connections.of(&agent);
         let peers = std::iter::once_with(|| self.links.including_superfluous()).flatten();
         let hop = here
@@ -81,9 +81,11 @@ impl Router {
         }
     }
 
-    /// Returns the entry of a new stream in the list of open streams, if the stream can pass to other sites with
-    /// [`Self::move_to_site`]. Behind another proxy it cannot, because that proxy counts it for the site of its dial
-    /// until it ends.
+    /// Returns the handle with which [`Self::move_to_site`] can later assign a new stream to another site.
+    ///
+    /// Each stream counts against the stream limit of one site, so an idle HTTP connection must be reassigned before
+    /// another site reuses it. Returns `None` if the stream passes through another proxy, which counts it for the
+    /// original site until it ends.
     pub(crate) fn movable(&self, stream: &Stream, route: &StreamRoute) -> Option<Arc<OpenStream>> {
         let is_movable = match stream {
             Stream::Tunnel(_) => route.first_hop().is_some_and(|hop| !hop.leads_to_proxy()),
@@ -92,7 +94,8 @@ impl Router {
         is_movable.then(|| self.streams.find(stream.meter()))?
     }
 
-    /// Lets an idle stream count for the site of `request`. Returns `false` if that site has used up its share.
+    /// Counts an idle stream against the stream limit of the site of `request`. Returns `false` if that site has
+    /// reached its limit.
     pub(crate) fn move_to_site(
         &self,
         stream: &OpenStream,
