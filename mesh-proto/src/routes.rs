@@ -25,11 +25,14 @@
 //!
 //! # Consistency
 //!
-//! A **complete** copy equals one state of its owner, row for row. During a snapshot, the rows up to the last
-//! one received are as in the snapshot, and the rows after it as before. So a row that exists before and
-//! afterwards is never missing, no second copy is needed, and one frame only changes its own rows and those
-//! that it replaces. The last frame of the snapshot completes the copy, which is then acknowledged. Until
-//! then [`PeerRoutes::have`] returns `None`, and if the stream ends, the next one starts with a snapshot.
+//! A **complete** copy equals one state of its owner, row for row.
+//!
+//! A snapshot overwrites the copy in place, in ascending order. If the rows up to agent `m` have arrived, those are
+//! new, and the rows after `m` are still the old ones. A row that is in both states is therefore never missing, and no
+//! second copy is needed. Each frame changes only its own range of rows.
+//!
+//! The last frame completes the copy, which is then acknowledged. Until then [`PeerRoutes::have`] returns `None`, so if
+//! the stream ends, the next one starts with a snapshot again.
 //!
 //! A rejected frame changes nothing, unless the documentation of the error states otherwise. Close the stream
 //! after any error, and open the next one with the current result of [`PeerRoutes::have`].

@@ -17,11 +17,14 @@
 //! | *wanted* connections | one for each desired proxy, but no more than the connection count, if one is set |
 //! | *principals* | the names under which a proxy may be known, each with or without the suffix `.<cluster>` |
 //!
+//! For example, proxies `a` and `b` have generation 1, and a rollout adds `c` to their group with generation 2. All
+//! three are tracked, but only `c` is desired. An agent that has claimed `a` and `b` gets one more lease, to reach `c`.
+//!
 //! The rules, which `tests/vectors/tracker/` pins call by call:
 //!
-//! 1. [`Tracker::acquire`] removes expired proxies. It then grants a lease in two cases. Either no lease is in flight,
-//!    and no proxy is claimed or none is tracked. Or more connections are wanted than the sum of claimed desired
-//!    proxies and leases in flight.
+//! 1. [`Tracker::acquire`] removes expired proxies. It then grants a lease in either of two cases:
+//!    - No lease is in flight, and the agent has no claimed proxy or no tracked proxy.
+//!    - More connections are wanted than the sum of claimed desired proxies and leases in flight.
 //! 2. [`Tracker::track`] adds and renews proxies. A proxy that is missing from a list is not removed.
 //! 3. [`Tracker::claim`] binds a lease to the proxy that it has reached, unless that proxy is claimed.
 //! 4. [`Tracker::release`] releases a lease and its claim.

@@ -3,8 +3,9 @@
 //! An agent's [pool](super) has one [`Cooldown`] for each known proxy, so that the failures of one proxy do not delay
 //! the dials (attempts to connect) to another.
 //!
-//! The configured addresses share two more: one for dials that have failed, and one for dials that have reached a proxy
-//! that was already connected. The latter is normal behind a load balancer, so its waits have shorter bounds.
+//! Two more cooldowns apply to the addresses in the agent's config, all together. One follows a failed dial. The other
+//! follows a dial that has reached an already connected proxy, which is normal behind a load balancer, so its waits
+//! have shorter bounds.
 
 use std::time::Duration;
 

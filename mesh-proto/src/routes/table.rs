@@ -77,8 +77,11 @@ impl Table {
         removed > 0
     }
 
-    /// Removes the owner's rows after `after`, up to and including `until`, except those in `keep`, which must
-    /// be in ascending order. Iterates over all agents in that range. Returns the number of removed rows.
+    /// Removes the owner's rows in the range `after < row <= until`, except those in `keep`. Returns how many it has
+    /// removed.
+    ///
+    /// A bound of `None` leaves that side open. `keep` must be in ascending order. Iterates over all agents in the
+    /// range.
     pub(super) fn sweep(
         &mut self,
         owner: OwnerId,

@@ -2,7 +2,8 @@
 //!
 //! The task that has connected calls [`run`] after the proxy's hello. From then on, the connection
 //!
-//! - passes each stream that the proxy opens to the [`PoolOwner`], which is the agent or a tunnel;
+//! - passes each stream that the proxy opens to the [`PoolOwner`]. That is the agent, or a *tunnel*: a proxy that
+//!   connects to another cluster as an agent would;
 //! - reports the proxy's frames and the [silences](mesh_proto::silence) of the path to the pool's state machine,
 //!   through the [`Lease`] under which the state machine knows the connection;
 //! - sends the agent's services and status to the proxy when they change.
@@ -228,8 +229,8 @@ impl ProxyConnection<'_> {
         // The end of `REPLACED_GRACE`, while that runs.
         let mut grace_until = None;
 
-        // Trust and config may have changed between the handshake and the start of the watches. The hello has no health
-        // results, so `Services` must be sent if a service is failing.
+        // Catch up on changes of trust and config since the handshake. The agent's hello had no results of health
+        // checks, so `Services` must follow if a service is failing.
         self.enforce_trust();
         self.apply_config(!self.owner.failing_services().is_empty())
             .await?;
@@ -238,13 +239,14 @@ impl ProxyConnection<'_> {
             self.assert_invariants();
             let agent_leaves = *leaving.borrow_and_update();
             if self.announce_leave(agent_leaves).await? == Some(Leave::REPLACED) {
-                // The connection is replaced or surplus. It may stay open for long, but carries no new dials.
+                // The connection is replaced, or surplus (the pool has more than it wants). It may stay open for long,
+                // but carries no new dials.
                 context.connections.stop_counting(&handle);
                 grace_until = Some(Instant::now() + REPLACED_GRACE);
             }
 
-            // The close normally waits for `Released`. A dead proxy never sends that, and must not delay the agent's
-            // restart, so in the last step of a shutdown a silent connection does not wait for it.
+            // The close normally waits for `Released`, but a dead proxy never sends that. So that it cannot delay the
+            // agent's restart, a silent connection may also close once the stopping agent refuses dials.
             let may_close = (released && grace_until.is_none())
                 || (is_silent && agent_leaves.is_some_and(|leave| !leave.accepts_dials));
             tokio::select! {
@@ -383,9 +385,9 @@ impl ProxyConnection<'_> {
                 other.quic.probe();
             }
         } else if self.handle.quic.close_reason() == Some(ConnectionError::Reset) {
-            // A stateless reset has ended the silence: the proxy has started again, and does not know this connection.
-            // The state machine may restart its attempts to connect, unless streams wait for a connection
-            // (`is_urgent`).
+            // A stateless reset has ended the silence, so the proxy has restarted. The state machine may then abandon
+            // its running attempts to connect, and begin new ones. That costs time, so it first needs to know whether
+            // streams are waiting for a connection (`is_urgent`).
             context.state.set_urgent(context.transports.is_urgent());
             return lease.reset_by_proxy();
         } else {
@@ -456,8 +458,8 @@ impl ProxyConnection<'_> {
             replacement.certificates.check_own(fingerprint(credentials));
         }
 
-        // If a renewed certificate is only in memory, a restart would use the older one in the files. That one is
-        // reported, so that the operator sees at the proxy from when on this agent cannot restart.
+        // If a renewed certificate is only in memory, report the validity of the older one in the files. A restart
+        // would load that one, so the operator must see when it expires.
         let in_files = self.owner.outdated_files();
         let lifetime = in_files.unwrap_or_else(|| Lifetime::of(credentials));
         let services = self.owner.announced_services();

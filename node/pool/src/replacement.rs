@@ -52,7 +52,7 @@ struct ProxyReport {
     addresses: Vec<String>,
     /// The configured addresses that other proxies advertise.
     peer_addresses: Vec<String>,
-    /// The duration over which its agents spread their dials, so that they do not all connect at once.
+    /// The time over which the proxy wants its agents to spread their dials, so that they do not all connect at once.
     spread: Duration,
 }
 
@@ -80,17 +80,17 @@ impl Replacement {
         dialled: Vec<(String, AddressUse)>,
         successors: mpsc::Sender<Successor>,
     ) -> Self {
-        let (report, latest) = watch::channel(ProxyReport::default());
+        let (report, latest_report) = watch::channel(ProxyReport::default());
         let proxy = current.hello.name.clone();
         let epoch = current.hello.epoch;
         let transport = current.dialled.connection.transport();
         let certificates = current.certificates.clone();
-        // The connection uses WebSocket although UDP is preferred. The dialled address may only have lacked UDP.
+        // A WebSocket need not mean that UDP is blocked: one configured address may be for TCP, and another for UDP.
         let may_have_missed_udp =
             transport == PacketTransport::WebSocket && context.transports.prefers_udp(&proxy);
 
         let connected = Box::pin(async move {
-            let spread = || latest.borrow().spread;
+            let spread = || latest_report.borrow().spread;
             // Completes when either side has a new certificate. That of the proxy concerns all its agents at once, so
             // each first waits for a random part of the spread.
             let outdated = certificates.outdated(|| {
@@ -98,7 +98,7 @@ impl Replacement {
                 random.random_range(Duration::ZERO..=spread())
             });
             let addresses = |reason| {
-                latest
+                latest_report
                     .borrow()
                     .addresses(&dialled, &context.config().proxies, reason)
             };
@@ -109,11 +109,14 @@ impl Replacement {
                 if may_have_missed_udp {
                     tokio::time::sleep(REPORT_WAIT).await;
                     let reason = ReplaceReason::ReturnToUdp;
-                    // One configured address may be for TCP and another for UDP, so this WebSocket is no evidence
-                    // against UDP yet. If several may lead to the proxy, UDP is tried now, ahead of the schedule.
-                    let has_choice =
-                        latest.borrow().possible(&context.config().proxies).count() > 1;
-                    if has_choice && let Ok(new) = Box::pin(attempt(reason)).await {
+                    // If several configured addresses may lead to the proxy, try UDP once now. Otherwise, or if that
+                    // fails, `replace` below tries it at its usual intervals.
+                    let has_several_addresses = latest_report
+                        .borrow()
+                        .candidates(&context.config().proxies)
+                        .count()
+                        > 1;
+                    if has_several_addresses && let Ok(new) = Box::pin(attempt(reason)).await {
                         return (new, reason);
                     }
                 }
@@ -175,7 +178,7 @@ impl Replacement {
 impl ProxyReport {
     /// Returns the configured addresses that may lead to this proxy: all except those that only other proxies
     /// advertise.
-    fn possible<'a>(&self, configured: &'a [String]) -> impl Iterator<Item = &'a String> {
+    fn candidates<'a>(&self, configured: &'a [String]) -> impl Iterator<Item = &'a String> {
         configured.iter().filter(|address| {
             self.addresses.contains(address) || !self.peer_addresses.contains(address)
         })
@@ -191,7 +194,7 @@ impl ProxyReport {
     ) -> Vec<(String, AddressUse)> {
         let is_new = |address: &&String| dialled.iter().all(|(other, _)| other != *address);
         let configured = self
-            .possible(configured)
+            .candidates(configured)
             .filter(is_new)
             .filter(|address| !self.addresses.contains(address));
         self.addresses
@@ -208,7 +211,8 @@ impl ProxyReport {
     }
 }
 
-/// Opens another connection to `proxy`. An *epoch* numbers the starts of a proxy, and one before `epoch` is rejected.
+/// Opens another connection to `proxy`. Its *epoch* increases with each start, so an answer with a lower one than
+/// `epoch` comes from an older process, and is rejected.
 ///
 /// A load balancer may lead to another proxy. A return to UDP then dials that address again, up to [`RETURN_DIALS_MAX`]
 /// dials in all. A replacement for a certificate dials once, because its caller retries soon.

@@ -9,11 +9,11 @@
 //! - If packets are large, the window holds at least a few of them.
 //! - The window is limited to what the path can carry and a small surplus, the *slack*. More data would wait in the
 //!   peer's socket buffer and delay everything behind it.
-//! - The slack shrinks while bulk data *yields*. A small write, such as a request, cannot overtake data that already
-//!   waits in the peer's socket. So on a fast connection with recent small writes, less data is kept in flight.
+//! - A small write, such as a request, cannot overtake bulk data that already waits in the peer's socket. So after
+//!   small writes on a fast connection, bulk data *yields*: the slack shrinks, and less data is in flight.
 //!   `driver/schedule.rs` counts those writes.
-//! - A probe of the MTU does not reduce the window that is left for data. On loopback, such a probe is larger than the
-//!   initial window.
+//! - The window grows by the size of an MTU probe while that is in flight. On loopback, such a probe is larger than the
+//!   initial window, and would otherwise leave no room for data.
 //! - The close of a connection and probes of a silent peer are sent immediately, even if the window is full. For this,
 //!   the window is *lifted*: the governor reports one that never blocks.
 //!
@@ -62,18 +62,18 @@ const SLACK_BYTES_MAX: u64 = 1_800_000;
 /// Minimum slack in bytes, so that a slow connection can become faster.
 const SLACK_BYTES_MIN: u64 = 600_000;
 
-/// While bulk data yields, the slack holds the data that is delivered in this time, divided by the number of recent
-/// small writes. One or two small writes then cost up to a fifth of the rate. With half this time, they cost a third.
+/// Replaces [`SLACK_MILLIS`] while bulk data yields, and is divided by the number of recent small writes. With one or
+/// two of them, bulk data loses up to a fifth of its rate. With half this value, it would lose a third.
 const YIELDING_SLACK_MICROS: u64 = 350;
 
 /// Minimum slack in bytes while bulk data yields. A much smaller window halves the rate.
 const YIELDING_SLACK_BYTES_MIN: u64 = 32_000;
 
-/// Assumed capacity of each path, in bytes per microsecond: 12 Gbit/s. A connection cannot be faster, because one
-/// thread serves it on each side.
+/// The rate that the maximum window assumes for each path, in bytes per microsecond: 12 Gbit/s. A connection cannot be
+/// faster, because one thread serves it on each side.
 const BYTES_PER_MICRO: u64 = 1_500;
 
-/// While bulk data yields, the assumed capacity is this multiple of the measured rate. With a smaller multiple, the
+/// While bulk data yields, the assumed rate is this multiple of the measured rate. With a smaller multiple, the
 /// rate could not rise.
 const YIELDING_RATE_GAIN: u64 = 2;
 
@@ -256,7 +256,7 @@ struct Governor {
 }
 
 impl Governor {
-    /// Returns the maximum window in bytes: the assumed capacity times the lowest round-trip time, plus the slack.
+    /// Returns the maximum window in bytes: the assumed rate times the lowest round-trip time, plus the slack.
     /// There is no maximum before the first acknowledgement.
     ///
     /// On a short path, flow control allows far more than the path holds. Without this limit, eight parallel downloads
@@ -265,7 +265,7 @@ impl Governor {
         self.min_rtt.map_or(u64::MAX, |min_rtt| {
             let micros = u64::try_from(min_rtt.as_micros()).unwrap_or(u64::MAX);
             let per_milli = self.rate.per_milli();
-            // `per_micro` is the assumed capacity in bytes per microsecond. Without small writes, it is a constant.
+            // `per_micro` is the assumed rate in bytes per microsecond. Without small writes, it is a constant.
             // While bulk data yields, it follows the measured rate, so that less data waits.
             let (per_micro, slack) = match self.signals.small_writes.load(Ordering::Relaxed) {
                 0 => {

@@ -1,9 +1,9 @@
 //! Forwards a *resumable* stream: one that survives the loss of a proxy or of a QUIC connection.
 //!
 //! Such a stream has two *ends*, each with a socket: the *origin* in the user's process, and the agent that is
-//! connected to the target. A *path* is the chain of QUIC streams between them, through one or more proxies. Each end
-//! keeps the bytes that it has sent until the other end acknowledges them, so that it can send them again on a new
-//! path.
+//! connected to the target. A *path* is the chain of QUIC streams between them, through one or more proxies, and a
+//! *tunnel* is one of those QUIC streams. Each end keeps the bytes that it has sent until the other end acknowledges
+//! them, so that it can send them again on a new path.
 //!
 //! [`mesh_proto::resume`] has that protocol as a state machine, and this module adds the I/O:
 //!
@@ -35,8 +35,8 @@ use super::ending::DELIVERY_GRACE;
 use super::{ForwardError, relay};
 use crate::net::Socket;
 
-/// A relay yields to other tasks after it has moved [`TURN_BYTES`]. Received bytes are divided by this number for that
-/// purpose: unlike sent bytes, they use no space in the connection for which other streams may wait.
+/// A relay yields to other tasks after it has moved [`TURN_BYTES`], and this many received bytes count as one byte.
+/// Sent bytes count in full, because they use space in the connection for which other streams may wait.
 const RECEIVED_DISCOUNT: usize = 8;
 
 /// How long both ends wait for a new path beyond the stream's timeout, so that nodes can connect again after an outage.
@@ -225,8 +225,8 @@ impl Relay {
 
         let mut turn_bytes = 0;
         loop {
-            let reads_path = stream.wants_path_bytes();
-            let received = if reads_path {
+            let wanted_path_bytes = stream.wants_path_bytes();
+            let received = if wanted_path_bytes {
                 path.receive(cx, stream)?
             } else {
                 0
@@ -234,7 +234,7 @@ impl Relay {
             let _ = local.poll_deliver(cx, stream);
             // The socket is read only if the path has taken all earlier frames and the stream has room, so that a slow
             // path slows the sender down.
-            let has_changed = if path.is_writable() && stream.wants_socket_bytes() {
+            let has_socket_event = if path.is_writable() && stream.wants_socket_bytes() {
                 local.read(cx, stream)
             } else {
                 local.watch(cx, stream)
@@ -243,7 +243,10 @@ impl Relay {
 
             // Stop when a pass has changed nothing. If the stream has begun to want bytes from the path, another pass
             // must read it, so that the task is woken when they arrive.
-            if received + sent == 0 && !has_changed && reads_path == stream.wants_path_bytes() {
+            if received + sent == 0
+                && !has_socket_event
+                && wanted_path_bytes == stream.wants_path_bytes()
+            {
                 break;
             }
             turn_bytes += sent + received / RECEIVED_DISCOUNT;
@@ -312,9 +315,10 @@ impl Relay {
         let code = path::reset_code(&error, &[&path.tunnel]);
         path.tunnel.abort(code);
 
-        // A `Refused` that arrived on the path means that another node has ended the stream on purpose. `code` can also
-        // be `Refused` because this node's own connection was closed for good; the second branch then reports that
-        // error. A stream is not resumable while it is uncertain that the origin has received what it needs to resume.
+        // The stream ends instead of waiting for another path if:
+        // - another node has ended it on purpose, by resetting the path with `Refused`;
+        // - `code` forbids another path, for example because the connection was closed when its peer exited;
+        // - the origin has not confirmed its ticket yet, the credential that it needs to resume.
         if error.reset_code() == ResetCode::Refused {
             RelayEvent::Ended(Err(RelayError::Ended))
         } else if code.forbids_resumption() || !self.stream.is_resumable() {

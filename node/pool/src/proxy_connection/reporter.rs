@@ -19,7 +19,7 @@ use crate::PoolContext;
 /// How long changes of the agent's connections are collected before they are reported to a proxy.
 const REPORT_DELAY: Duration = Duration::from_secs(1);
 
-/// The time from traffic to the report of the quality. An idle agent sends none.
+/// How long after streams have sent data the connection's quality is reported. An idle agent reports no quality.
 const QUALITY_DELAY: Duration = Duration::from_secs(3);
 
 /// The schedule of the reports on one connection. The loop of the connection awaits [`Self::next`], and sends the
@@ -31,7 +31,7 @@ pub(super) struct ConnectionReporter {
     /// The content of the last report: wanted connections, open connections, whether failed over, and problems.
     last_sent: Option<(u32, u32, bool, AgentProblems)>,
     /// When to compare the status with `last_sent`. `None` while nothing has changed.
-    counts_due_at: Option<Instant>,
+    status_due_at: Option<Instant>,
     /// When to report the quality. `None` while streams have sent nothing since it was last due.
     quality_due_at: Option<Instant>,
 }
@@ -42,7 +42,7 @@ impl ConnectionReporter {
             steps: context.state.steps(),
             problems: context.problems.changes(),
             last_sent: None,
-            counts_due_at: Some(Instant::now() + REPORT_DELAY),
+            status_due_at: Some(Instant::now() + REPORT_DELAY),
             quality_due_at: None,
         }
     }
@@ -52,19 +52,19 @@ impl ConnectionReporter {
         let pool = &context.state;
         loop {
             let due_at = self
-                .counts_due_at
+                .status_due_at
                 .into_iter()
                 .chain(self.quality_due_at)
                 .min();
             tokio::select! {
                 biased;
                 () = sleep_until(due_at) => {}
-                () = self.steps.changed(), if self.counts_due_at.is_none() => {
-                    self.counts_due_at = Some(Instant::now() + REPORT_DELAY);
+                () = self.steps.changed(), if self.status_due_at.is_none() => {
+                    self.status_due_at = Some(Instant::now() + REPORT_DELAY);
                     continue;
                 }
-                () = self.problems.changed(), if self.counts_due_at.is_none() => {
-                    self.counts_due_at = Some(Instant::now() + REPORT_DELAY);
+                () = self.problems.changed(), if self.status_due_at.is_none() => {
+                    self.status_due_at = Some(Instant::now() + REPORT_DELAY);
                     continue;
                 }
                 () = quic.sent_traffic(), if self.quality_due_at.is_none() => {
@@ -76,7 +76,7 @@ impl ConnectionReporter {
             // Each report has the current status, but it has the quality only if that was due.
             let was_due = self.quality_due_at.take_if(|at| Some(*at) == due_at);
             let quality = was_due.map(|_| quic.quality()).unwrap_or_default();
-            self.counts_due_at = None;
+            self.status_due_at = None;
             self.steps.mark_unchanged();
             self.problems.mark_unchanged();
 

@@ -309,9 +309,9 @@ impl QuicAcceptor {
         let own = &self.settings.cluster;
         let _counted = self.node_metrics.count_connection(&connection);
 
-        // A starting proxy holds its clients until it has the deny lists (`is_learned`) and the shared config of its
-        // peers. If it then has a `closure`, a reason to admit no client, it closes the connection. Peers are not held,
-        // because they deliver those lists.
+        // A starting proxy makes clients wait until it has the deny lists (`is_learned`) and the shared config of its
+        // peers. Peers do not wait, because they deliver both. `closure` is a reason to admit no client at all: if one
+        // remains after the start, the connection is closed.
         if purpose != Purpose::Peer
             && (!self.settings.adoption.is_learned() || self.lifecycle.closure().is_some())
         {

@@ -154,15 +154,15 @@ impl Drop for IdentitySlot<'_> {
     }
 }
 
-/// Returns the most connections of one user. `is_key_absent` means that the config does not set
+/// Returns the most connections of one user. `is_limit_unset` means that the config does not set
 /// `quic.connections_per_identity`.
 ///
 /// By default, a user may get more than a node, because each ssh process has a connection of its own, and Ansible keeps
 /// one for each host.
-fn per_user_max(config: &QuicConfig, is_key_absent: bool) -> usize {
+fn per_user_max(config: &QuicConfig, is_limit_unset: bool) -> usize {
     let limit = config.connections_per_identity;
     // An embedding program can change the value after it has loaded the file, and that counts as setting the key.
-    if is_key_absent && limit == QuicConfig::default().connections_per_identity {
+    if is_limit_unset && limit == QuicConfig::default().connections_per_identity {
         (config.connections_max as usize / SHARE).max(limit as usize)
     } else {
         limit as usize
@@ -175,7 +175,7 @@ mod tests {
 
     #[test]
     fn users_get_a_share_unless_a_limit_is_set() {
-        for (connections_max, connections_per_identity, is_key_absent, expected) in [
+        for (connections_max, connections_per_identity, is_limit_unset, expected) in [
             (20_000, 256, true, 2500),
             (1000, 256, true, 256),
             (20_000, 256, false, 256),
@@ -187,7 +187,7 @@ mod tests {
                 connections_per_identity,
                 ..QuicConfig::default()
             };
-            assert_eq!(per_user_max(&config, is_key_absent), expected);
+            assert_eq!(per_user_max(&config, is_limit_unset), expected);
         }
     }
 }

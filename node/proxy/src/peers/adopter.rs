@@ -10,15 +10,21 @@
 //! | is a source (`proxy.serve_config`) | the entries that its followers have besides its own |
 //! | is a follower (`proxy.follow`) | the entries that its source has adopted from other proxies |
 //!
-//! A source and a follower *relay* these last two kinds of entries: they send them to each other in a list that is
-//! separate from their deny lists. Neither relays an entry that it has only from the other.
+//! A *snapshot* is one version of the shared config, and includes the source's deny list.
 //!
-//! The separate list lets the source remove an entry. A follower's deny list includes that of its last *snapshot*, the
-//! version of the shared config that it last received. If the source adopted that whole list, a follower with an old
-//! snapshot would bring the removed entry back.
+//! # Relayed entries
 //!
-//! Each source and follower sends its peers a *snapshot report*. It names the sender's source, which is the sender
-//! itself at a source, and shows whether a source *offers* a snapshot for its followers to fetch.
+//! A source cannot simply adopt a follower's whole deny list. Suppose that an operator removes entry X at the source. A
+//! follower with the previous snapshot still lists X, and would bring it back. Source and follower therefore *relay*
+//! entries to each other, in a second list:
+//!
+//! - The follower relays its own entries, without those from the snapshot.
+//! - The source relays the entries that it has adopted, without those that it has only from this follower.
+//!
+//! # Snapshot reports
+//!
+//! A proxy learns the role of a peer from that peer's *snapshot report*. A follower's report names its source. A
+//! source's report names the source itself, and shows whether it *offers* a snapshot for its followers to fetch.
 
 use std::sync::Arc;
 
@@ -37,9 +43,9 @@ pub(super) fn adopt(settings: &ProxySettings, links: &[Arc<PeerLink>], lists: &[
 
     let config = settings.config();
 
-    // The order matters for a follower that has become the source. `from_source` drops the entries of the former source
-    // once the other followers name this proxy as their source. The loop must see those reports too, so that it adopts
-    // the entries of these followers in the same update.
+    // Call `from_source` before the loop. At a follower that has become the source, it drops the former source's
+    // entries once all followers report the new source. The loop runs later, so it sees those reports too, and adopts
+    // the followers' entries in the same update.
     let before = settings.adoption.denials.now().of_source().clone();
     let from_source = from_source(&config, links, &before).unwrap_or(before);
 
@@ -80,20 +86,22 @@ fn from_peer(config: &ProxySpec, link: &PeerLink, list: Arc<DenyList>) -> Option
 pub(super) fn from_follower(config: &ProxySpec, link: &PeerLink, list: &DenyList) -> AdoptedList {
     let relayed = link.relayed_denials();
     let entries = &relayed.as_deref().unwrap_or(list).entries;
-    let further = DenyList {
+    let additional = DenyList {
         file: None,
         entries: entries.difference(&config.deny.entries).cloned().collect(),
     };
     AdoptedList {
-        list: Arc::new(further),
+        list: Arc::new(additional),
         may_relay: relayed.is_some(),
     }
 }
 
-/// Returns what the source has relayed, or `None` while this proxy must keep the entries that it had `before`:
+/// Returns the entries to adopt from this proxy's source: those that it has relayed, or an empty list without a source.
 ///
-/// - A follower keeps them while its source offers no snapshot: a starting source has not met all followers yet.
-/// - A follower that has become the source keeps them while a peer still follows another source.
+/// Returns `None` if the entries that were adopted `before` must stay in force. That is the case:
+///
+/// - at a follower, while its source offers no snapshot, because a starting source has not met all followers yet;
+/// - at a follower that has become the source, while a peer still follows another source.
 fn from_source(
     config: &ProxySpec,
     links: &[Arc<PeerLink>],

@@ -80,11 +80,12 @@ impl Peers {
         addresses: &[(String, AddressUse)],
         name: Option<&NodeName>,
     ) -> Result<DialledPeer, PeerError> {
-        self.dial_for(None, endpoints, addresses, name).await
+        self.dial_with_reason(None, endpoints, addresses, name)
+            .await
     }
 
     /// Like [`Self::dial`]. With a `reason`, the connection replaces an open one.
-    async fn dial_for(
+    async fn dial_with_reason(
         &self,
         reason: Option<ReplaceReason>,
         endpoints: &DialEndpoints,
@@ -105,8 +106,8 @@ impl Peers {
             .collect();
         let handshake = |remote| {
             let until = end.min(Instant::now() + timeout);
-            let fresh = false;
-            Box::pin(self.handshake(endpoints, remote, name, fresh, until))
+            let from_new_port = false;
+            Box::pin(self.handshake(endpoints, remote, name, from_new_port, until))
         };
         let greet = |pending| self.greet_if_new(pending, reason);
 
@@ -126,16 +127,17 @@ impl Peers {
         })
     }
 
-    /// Connects to one resolved address of `proxy.peers`, and exchanges hellos. With `fresh`, dials from a new port
-    /// instead of the listening one, so that a load balancer may choose another proxy.
+    /// Connects to one resolved address of `proxy.peers`, and exchanges hellos. `from_new_port` avoids the listening
+    /// port, so that a load balancer may choose another proxy.
     pub(super) async fn connect(
         &self,
         endpoints: &DialEndpoints,
         remote: Remote,
-        fresh: bool,
+        from_new_port: bool,
     ) -> Result<DialledPeer, PeerError> {
         let until = Instant::now() + self.settings.handshake_timeout();
-        let pending = Box::pin(self.handshake(endpoints, remote, None, fresh, until)).await?;
+        let pending =
+            Box::pin(self.handshake(endpoints, remote, None, from_new_port, until)).await?;
         self.greet_if_new(pending, None).await
     }
 
@@ -195,15 +197,16 @@ impl Peers {
         connection: &Connection,
         certificates: &HandshakeCertificates,
     ) -> DialledPeer {
+        // Agents spread their attempts over time, because a proxy has many of them. Peers do not.
+        let no_spread = || Duration::ZERO;
+
         // Completes when a certificate of the handshake is outdated, and this proxy is the one to replace the
         // connection.
         let outdated = async {
-            // The zero durations in this function are the time over which the many dialers of a proxy spread their
-            // attempts. Peers do not spread theirs.
-            certificates.outdated(|| Duration::ZERO).await;
+            certificates.outdated(no_spread).await;
             let mut links = self.links.changes();
-            // Wait while this proxy drains, or while the peer has dialled the connection in use (`dialled` is `None`)
-            // and must replace it.
+            // Only the dialer of the connection in use replaces it, and only while it does not drain. `best.dialled` is
+            // `None` if the peer is that dialer.
             while self.lifecycle.phase() == Phase::Draining
                 || self
                     .links
@@ -218,9 +221,9 @@ impl Peers {
         let attempt = |reason| self.dial_again(endpoints, address, name, transport, Some(reason));
         // Calls `attempt` until it succeeds: periodically if the connection uses WebSocket, and once `outdated` has
         // completed.
-        let replaced =
-            self.transports
-                .replace(name, transport, outdated, || Duration::ZERO, attempt);
+        let replaced = self
+            .transports
+            .replace(name, transport, outdated, no_spread, attempt);
         tokio::select! {
             biased;
             (peer, reason) = replaced => {
@@ -318,19 +321,19 @@ impl Peers {
         };
         let addresses: Vec<_> = addresses.into_iter().map(with_usage).collect();
         tracing::trace!(target: LOG_TARGET, peer = %name, address = list(&addresses), ?reason, is_silent = reason.is_none(), "dialling a replacement for a connection");
-        self.dial_for(reason, endpoints, &addresses, Some(name))
+        self.dial_with_reason(reason, endpoints, &addresses, Some(name))
             .await
             .map_err(|error| format!("{}: {error}", list(&addresses)))
     }
 
     /// Performs the QUIC handshake with one address, by the deadline `until`. With `name`, accepts only the proxy of
-    /// that name. With `fresh`, dials from a new port.
+    /// that name. Dials from the listening port, unless `from_new_port` is set.
     async fn handshake(
         &self,
         endpoints: &DialEndpoints,
         remote: Remote,
         name: Option<&NodeName>,
-        fresh: bool,
+        from_new_port: bool,
         until: Instant,
     ) -> Result<PendingPeer, PeerError> {
         let authority = remote.authority.clone();
@@ -338,7 +341,7 @@ impl Peers {
         let parts = self.env.endpoint_parts(&config.common, &endpoints.keys);
         let mut connector = Connector::new(&self.transports, parts, ClientRole::Peer, remote);
         connector.proxy = name;
-        connector.listener = (!fresh).then_some(&endpoints.endpoint);
+        connector.listener = (!from_new_port).then_some(&endpoints.endpoint);
         let dialled = connector.connect(until).await?;
         let own = fingerprint(&config.common.credentials);
         let certificates = HandshakeCertificates::new(own, &dialled.connection);

@@ -6,9 +6,16 @@
 //!
 //! # The model
 //!
-//! The model ([`path`]) is the path's *rate*, its *base* (the lowest round-trip time), and its *jitter* (how much
-//! longer packets take even without a queue). They are measured in *rounds* of about one round trip ([`round`]). Rate
-//! times delay is the *capacity*: the data that the path holds without a queue. Two limits follow from the model:
+//! The model ([`path`]) is measured in *rounds* of about one round trip ([`round`]):
+//!
+//! | term | meaning | example |
+//! |---|---|---|
+//! | *rate* | how fast the path delivers data | 10 MB/s |
+//! | *base* | the lowest round-trip time | 20 ms |
+//! | *jitter* | how much longer packets take even without a queue | 0 ms |
+//! | *capacity* | the data that the path holds without a queue: the bandwidth-delay product | about 200 kB |
+//!
+//! Two limits follow from the model:
 //!
 //! - **The pace** is about the rate. It is lower while more than the capacity is in flight, which keeps the queue
 //!   short. It is higher in every few rounds, called *probes*, which find a higher rate if there is one. It is also
@@ -21,9 +28,10 @@
 //! A loss means one of three things:
 //!
 //! - Without a queue, it is *random*, and lowers nothing.
-//! - Behind a queue, it is an *overflow*. The window gets an upper limit, the [`ceiling`], which leaves room for other
-//!   senders. While the ceiling is low, it is the only limit, and packets are not paced at the rate. The ceiling also
-//!   falls, by less, if an overflow hits only other senders.
+//! - With a queue, it is an *overflow* of the bottleneck's buffer. That lowers the [`ceiling`], an upper limit for the
+//!   window that leaves room for other senders. While the ceiling is low, this sender *competes* as CUBIC would: only
+//!   the window limits it, and it is not paced at the rate. The ceiling also falls, by less, if an overflow hits only
+//!   other senders.
 //! - *Heavy* loss, above a tenth of the delivered data, lowers the rate, because a policer or a tiny buffer shows no
 //!   queue. ECN marks lower the rate too.
 //!
@@ -117,11 +125,11 @@ const MARKED_BACKOFF: f64 = 0.85;
 const HEAVY_SHARE: f64 = 0.1;
 const HEAVY_PACKETS_MIN: f64 = 3.0;
 
-/// A search ignores (*spares*) the losses of this many rounds, if each has at most [`SPARED_PACKETS_MAX`] packets. On a
-/// path that reorders packets, the first ones are reported as lost although they are only delayed: the receiver has to
-/// see some delayed packets before it waits for them (`driver/order.rs`).
-const SPARED_ROUNDS: u8 = 3;
-const SPARED_PACKETS_MAX: f64 = 100.0;
+/// A search ignores the losses of this many rounds, if each has at most [`EXEMPT_PACKETS_MAX`] packets. Those losses
+/// may not be real: on a path that reorders packets, delayed ones are reported as lost until the receiver has learned
+/// to wait for them (`driver/order.rs`).
+const EXEMPT_ROUNDS: u8 = 3;
+const EXEMPT_PACKETS_MAX: f64 = 100.0;
 
 /// A packet is *late* if its round trip takes more than this multiple of the time in which the path should deliver a
 /// whole window. This sender's own queue cannot explain such a delay.
@@ -143,10 +151,10 @@ pub(super) struct Bbr {
     /// The state shared with the driver, which reports whether the peer sends bulk data too.
     signals: Arc<Signals>,
     mtu: f64,
-    /// The window in force. It is at most `full_window`.
+    /// The window in force. It is at most `undrained_window`.
     window: u64,
     /// What the window would be without a drain.
-    full_window: f64,
+    undrained_window: f64,
     /// The rate at which to send. With `None`, as in a search, the pacer derives a rate from the window.
     pace: Option<f64>,
     path: PathModel,
@@ -154,23 +162,23 @@ pub(super) struct Bbr {
     ack: Option<Ack>,
     /// The round in progress.
     round: Round,
-    /// Whether the path has limited the last round, and not a lack of data from the application.
+    /// Whether the sender was *busy* in the last round: it had enough data, so that the path was the limit.
     is_busy: bool,
     /// While all packets are late (see [`LATE_FACTOR`]): since when, and the bytes that were acknowledged since.
     late: Option<(Instant, u64)>,
     /// The search in progress, if any.
     search: Option<Search>,
     /// The rounds since the last search ended.
-    settled_rounds: u8,
+    rounds_since_search: u8,
     /// The position in the cycle of [`CYCLE_ROUNDS`]. The round at 0 is the probe.
-    cycle_rounds: u8,
+    cycle_position: u8,
     /// The rounds since the last congestion: heavy loss, an ECN mark or an overflow.
     calm_rounds: u8,
     ceiling: Ceiling,
     /// The recently lost bytes above [`HEAVY_SHARE`].
     excess_loss: f64,
-    /// How many more rounds may have their losses ignored, out of [`SPARED_ROUNDS`].
-    spared_rounds: u8,
+    /// How many more rounds may have their losses ignored, out of [`EXEMPT_ROUNDS`].
+    exempt_rounds_left: u8,
     /// Whether heavy loss or a mark has lowered the rate. A search clears it, and so does a long calm. While it is set,
     /// short transfers do not get [`BURST_GAIN`].
     had_heavy_loss: bool,
@@ -208,7 +216,7 @@ impl Bbr {
             signals,
             mtu,
             window: INITIAL_WINDOW_BYTES,
-            full_window: INITIAL_WINDOW_BYTES as f64,
+            undrained_window: INITIAL_WINDOW_BYTES as f64,
             pace: None,
             path: PathModel::new(now),
             ack: None,
@@ -216,12 +224,12 @@ impl Bbr {
             is_busy: false,
             late: None,
             search: Some(Search::default()),
-            settled_rounds: 0,
-            cycle_rounds: 0,
+            rounds_since_search: 0,
+            cycle_position: 0,
             calm_rounds: CALM_ROUNDS,
             ceiling: Ceiling::new(now),
             excess_loss: 0.0,
-            spared_rounds: SPARED_ROUNDS,
+            exempt_rounds_left: EXEMPT_ROUNDS,
             had_heavy_loss: false,
             backed_off_at: now,
         }
@@ -244,11 +252,11 @@ impl Bbr {
 
         let target = match self.search {
             // The search that follows the emptying is already set, but must wait. The drain's window applies below.
-            _ if self.path.is_emptying() => self.full_window,
+            _ if self.path.is_emptying() => self.undrained_window,
             Some(search) => self.search_window(search),
             // A probe also widens the window. If acknowledgements wait in a queue in the other direction, the window is
             // the limit, and a higher pace alone would find nothing.
-            None if self.cycle_rounds == 0 && self.is_calm() && self.late.is_none() => {
+            None if self.cycle_position == 0 && self.is_calm() && self.late.is_none() => {
                 (PROBING_WINDOW_GAIN * self.steady_window()).min(self.ceiling.bytes())
             }
             None => self.steady_window().min(self.ceiling.bytes()),
@@ -256,9 +264,11 @@ impl Bbr {
 
         // The window at most doubles in a round trip, and shrinks at once.
         let least = WINDOW_PACKETS_MIN * self.mtu;
-        self.full_window = target.min(self.full_window + ack.bytes as f64).max(least);
+        self.undrained_window = target
+            .min(self.undrained_window + ack.bytes as f64)
+            .max(least);
         let window = self.path.drain_window().unwrap_or(f64::MAX);
-        self.window = window.min(self.full_window).max(least) as u64;
+        self.window = window.min(self.undrained_window).max(least) as u64;
 
         self.pace = self
             .is_paced()
@@ -269,8 +279,8 @@ impl Bbr {
 
     /// Checks what holds after each ACK frame.
     fn assert_invariants(&self) {
-        debug_assert!(self.window <= self.full_window as u64);
-        debug_assert!(self.cycle_rounds < CYCLE_ROUNDS);
+        debug_assert!(self.window <= self.undrained_window as u64);
+        debug_assert!(self.cycle_position < CYCLE_ROUNDS);
         debug_assert!(self.excess_loss >= 0.0);
         if let Some(search) = self.search {
             debug_assert!(search.stalled_rounds < STALLED_ROUNDS);
@@ -291,7 +301,7 @@ impl Bbr {
     /// empties the path and begins a new search.
     fn renew_model(&mut self, now: Instant, ack: Ack, was_alone: bool) {
         let rtt = now.saturating_duration_since(ack.last_sent);
-        let window = self.steady_window().max(self.full_window);
+        let window = self.steady_window().max(self.undrained_window);
         // The packet does not count as late. One that was alone has met no queue of this sender, and during an emptying
         // the model is already being renewed.
         if was_alone || self.path.is_emptying() || self.path.bytes_in(rtt) <= LATE_FACTOR * window {
@@ -328,7 +338,7 @@ impl Bbr {
         let is_full = in_flight > self.path.bytes_in(self.path.base() + self.path.jitter());
         if !is_full && self.round.is_app_limited && !self.had_heavy_loss {
             BURST_GAIN
-        } else if self.cycle_rounds == 0 || (!is_full && self.is_calm()) {
+        } else if self.cycle_position == 0 || (!is_full && self.is_calm()) {
             PROBING_GAIN
         } else if is_full {
             SHORTENING_GAIN
@@ -369,9 +379,9 @@ impl Bbr {
         // A drain lowers the rate on purpose, so its rounds show little.
         let has_drained = self.path.has_drained_since(round.began);
         self.is_busy = !round.is_app_limited;
-        self.settled_rounds = match self.search {
+        self.rounds_since_search = match self.search {
             Some(_) => 0,
-            None => self.settled_rounds.saturating_add(1),
+            None => self.rounds_since_search.saturating_add(1),
         };
 
         // A round that the application or a drain has limited can only show that the rate is higher than assumed.
@@ -388,10 +398,10 @@ impl Bbr {
             self.path.add_quickest(round.quickest);
             let has_risen = rate > RISE * former_rate;
             // A probe that has found a higher rate is repeated at once.
-            self.cycle_rounds = if has_risen {
+            self.cycle_position = if has_risen {
                 0
             } else {
-                (self.cycle_rounds + 1) % CYCLE_ROUNDS
+                (self.cycle_position + 1) % CYCLE_ROUNDS
             };
             if self.search.is_some() {
                 // A search causes a queue itself, so its random losses look like overflows. The ceiling must therefore
@@ -401,18 +411,18 @@ impl Bbr {
             self.search = self.next_search(round, has_risen);
         }
 
-        if self.is_spared(round) {
-            self.spared_rounds -= 1;
+        if self.is_exempt_from_loss(round) {
+            self.exempt_rounds_left -= 1;
         } else {
             self.respond_to_loss(now, round, rate);
         }
     }
 
-    /// Returns whether the losses of `round` are ignored, see [`SPARED_ROUNDS`].
-    fn is_spared(&self, round: &Round) -> bool {
-        let is_small = (round.delivered + round.lost) as f64 <= SPARED_PACKETS_MAX * self.mtu;
+    /// Returns whether the losses of `round` are ignored, see [`EXEMPT_ROUNDS`].
+    fn is_exempt_from_loss(&self, round: &Round) -> bool {
+        let is_small = (round.delivered + round.lost) as f64 <= EXEMPT_PACKETS_MAX * self.mtu;
         let may_be_reordered = round.lost > 0 && !round.is_marked;
-        self.search.is_some() && self.spared_rounds > 0 && is_small && may_be_reordered
+        self.search.is_some() && self.exempt_rounds_left > 0 && is_small && may_be_reordered
     }
 
     /// Continues a search, or begins one if a probe has found a higher rate on a calm path.
@@ -460,7 +470,7 @@ impl Bbr {
 
         // A search overflows a queue by itself, and its last losses show in the round after it. So overflows lower the
         // ceiling only from the second round after a search.
-        let is_settled = self.settled_rounds > 1;
+        let is_settled = self.rounds_since_search > 1;
         // If the queue is so deep that the path holds most of the steady window, that window already leaves room for
         // other senders, and the ceiling is not lowered.
         let window = self.steady_window();
@@ -468,7 +478,7 @@ impl Bbr {
             && is_settled
             && self.path.bytes_in(round.quickest) < LOW_CEILING * window
         {
-            let window = window.min(self.full_window);
+            let window = window.min(self.undrained_window);
             self.ceiling.lower(now, window, overflow);
         } else {
             let is_random = lost > 0.0 && !is_heavy && !self.path.has_queue(round.quickest);
@@ -479,8 +489,8 @@ impl Bbr {
             // The overflows may have been random losses, so the ceiling must not go below the capacity. It also leaves
             // room for a probe, or the rate could not rise.
             self.ceiling.raise_to(PROBING_GAIN * self.capacity());
-            // The queue may be that of the peer's data. A lower window would not shorten it, and would lower the rate,
-            // and with that the next ceiling.
+            // If the peer sends bulk data, the delay may come from a queue in its direction. A lower window would not
+            // shorten that queue. It would only lower the rate, and the ceiling would then fall further.
             if self.signals.is_peer_sending.load(Ordering::Relaxed) {
                 self.ceiling.raise_to(self.steady_window());
             }
@@ -532,11 +542,15 @@ impl Bbr {
         self.calm_rounds >= CALM_ROUNDS && !self.has_low_ceiling()
     }
 
-    /// Returns whether the round has so much data that a delayed acknowledgement alone cannot explain its delay. That
-    /// takes four packets. If the application has limited the round, it also takes more than a quarter of the window.
+    /// Returns whether the round is *large* enough for its delay to show a queue. In a small round, a delayed
+    /// acknowledgement could be the only cause.
+    ///
+    /// A large round has at least four packets. If it was application-limited, it must also exceed a quarter of the
+    /// window.
     fn is_large(&self, round: &Round) -> bool {
         let delivered = round.delivered as f64;
-        delivered >= 4.0 * self.mtu && (!round.is_app_limited || delivered > self.full_window / 4.0)
+        delivered >= 4.0 * self.mtu
+            && (!round.is_app_limited || delivered > self.undrained_window / 4.0)
     }
 }
 

@@ -5,10 +5,13 @@
 //!
 //! | word | meaning |
 //! |---|---|
-//! | *answer* | the acknowledgement of a new packet, unless that is small and an earlier full-size one is missing |
+//! | *answer* | an acknowledgement of a new packet, which shows that the path works |
 //! | *silent* | several probes in a row have had no answer. The connection stays open, and an answer ends the silence |
 //! | *narrow* | the path delivers small packets, but drops those of full size, so it cannot carry a stream |
 //! | *traffic* | the data of UDP flows and of all streams but the control stream, which is the connection's first |
+//!
+//! A narrow path must count as silent too. So while a full-size packet is unacknowledged, the acknowledgement of a
+//! later small packet is no answer.
 
 use std::time::{Duration, Instant};
 
@@ -70,8 +73,10 @@ impl Silence {
         Some((self.watch.as_mut()?, now))
     }
 
-    /// Records packets of the peer, after quinn-proto has handled them. A forged packet postpones only the timeout of
-    /// the watch, and not that of QUIC. A close or a reset counts as an answer.
+    /// Records that packets have arrived, after quinn-proto has handled them. If they hold an answer or have closed the
+    /// connection (`is_closed`), a silence ends.
+    ///
+    /// The packets may be forged. That postpones only the timeout of the watch, and not QUIC's idle timeout.
     pub(super) fn received(&mut self, now: Instant, is_closed: bool, changed: &Notify) {
         let acknowledged = self.acks.take();
         if acknowledged != Acknowledged::Nothing {
@@ -102,14 +107,14 @@ impl Silence {
 
     /// Prepares for a probe, and returns whether it must be padded to full size.
     ///
-    /// From now on, acknowledgements are read from `controller`, because quinn-proto replaces the controller when the
-    /// peer moves to a new IP address. The probes of a path that is merely quiet stay small, because they follow each
-    /// use of the connection, and the link may be metered.
+    /// A probe is padded if [`Connection::probe`] has requested it, if the path is silent, or if a full-size packet is
+    /// missing, because a small probe could then get no answer. Routine probes stay small: they follow each use of the
+    /// connection, and the link may be metered.
     pub(super) fn begin_probe(&mut self, controller: &dyn Controller) -> bool {
+        // quinn-proto replaces the controller when the peer moves to a new IP address, so watch the current one.
         self.acks = AckWatch::of(controller);
         let is_requested = std::mem::take(&mut self.must_probe);
-        // Over a WebSocket, the size does not matter. While a full-size packet is missing, a small probe could get no
-        // answer.
+        // Over a WebSocket, the size does not matter.
         self.acks.depends_on_size()
             && (is_requested || self.is_silent || self.acks.awaits_full_size())
     }
@@ -121,8 +126,8 @@ impl Silence {
 
     /// Returns whether each packet must be padded to full size, because the path is silent and seems narrow.
     ///
-    /// The peer then gets no acknowledgements, and notices the failure too. If a silent path does not seem narrow, the
-    /// cause may be a full queue, which padding would only lengthen.
+    /// A narrow path then drops this side's acknowledgements too, so that the peer also notices the failure. Other
+    /// silent paths get no such padding: their cause may be a full queue, which it would only lengthen.
     pub(super) const fn pads_all_packets(&self) -> bool {
         self.is_silent && self.seems_narrow
     }
@@ -244,9 +249,10 @@ impl Connection {
         let may_answer = || !self.is_silent() && self.close_reason().is_none();
         let changed = self.shared().path_changed.notified();
         if may_answer() {
-            let is_asked = std::mem::replace(&mut self.shared().lock().silence.awaits_answer, true);
+            let is_already_probing =
+                std::mem::replace(&mut self.shared().lock().silence.awaits_answer, true);
             // Concurrent callers share one probe.
-            if !is_asked {
+            if !is_already_probing {
                 self.probe();
             }
             // This completes with an answer, with silence, or with the end of the connection. The check below tells

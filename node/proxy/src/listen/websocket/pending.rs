@@ -63,7 +63,8 @@ struct Source {
     connections: BTreeMap<Rank, CancellationToken>,
 }
 
-/// The order of eviction, lowest first: connections that have not started a handshake, and among them the oldest.
+/// The order of eviction, lowest first. Connections that still wait for their handshake go before those that have
+/// started it, and older ones before newer ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
     has_started: bool,

@@ -33,7 +33,7 @@ pub(in crate::driver) struct OutgoingLanes {
     streams: PerStream<StreamId>,
     /// The requests for a lane: streams with a full window and an unused permit, each with the offset at which its lane
     /// would begin.
-    full: VecDeque<(StreamId, u64)>,
+    requests: VecDeque<(StreamId, u64)>,
 }
 
 /// The lanes of one stream.
@@ -55,7 +55,7 @@ struct LaneWriter {
     is_finished: bool,
     /// The peer has stopped a lane, so bytes may be missing and the stream must get no FIN. A STOP_SENDING for the
     /// stream itself follows, with the reason.
-    is_refused: bool,
+    has_stopped_lane: bool,
 }
 
 impl LaneWriter {
@@ -69,7 +69,7 @@ impl LaneWriter {
         self.opened < self.permitted
             && self.has_permit(now)
             && !self.is_finished
-            && !self.is_refused
+            && !self.has_stopped_lane
     }
 
     fn assert_invariants(&self) {
@@ -114,7 +114,7 @@ impl OutgoingLanes {
                 last_offset: None,
                 unacknowledged: Vec::new(),
                 is_finished: false,
-                is_refused: false,
+                has_stopped_lane: false,
             };
             self.writers.insert(stream, writer);
         }
@@ -126,7 +126,7 @@ impl OutgoingLanes {
         match self.writers.get(&stream) {
             Some(writer) if writer.is_finished => Err(WriteError::ClosedStream),
             // The writer waits for the STOP_SENDING of the stream itself, which wakes it and has the reason.
-            Some(writer) if writer.is_refused => Err(WriteError::Blocked),
+            Some(writer) if writer.has_stopped_lane => Err(WriteError::Blocked),
             Some(writer) => Ok(writer.unacknowledged.last().copied().unwrap_or(stream)),
             None => Ok(stream),
         }
@@ -136,33 +136,34 @@ impl OutgoingLanes {
     pub(in crate::driver) fn may_request(&self, stream: StreamId, now: Instant) -> bool {
         let writer = self.writers.get(&stream);
         writer.is_some_and(|writer| writer.may_open(now))
-            && self.full.iter().all(|(full, _)| *full != stream)
+            && self.requests.iter().all(|(waiting, _)| *waiting != stream)
     }
 
     /// Lets `stream`, whose window is full at `offset`, wait for [`Self::open`]. Check [`Self::may_request`] first.
     pub(in crate::driver) fn request(&mut self, stream: StreamId, offset: u64) {
-        self.full.push_back((stream, offset));
+        self.requests.push_back((stream, offset));
     }
 
     /// Withdraws the request of `stream`. Each write must call this, because it changes the offset.
     pub(in crate::driver) fn withdraw(&mut self, stream: StreamId) {
-        self.full.retain(|(full, _)| *full != stream);
+        self.requests.retain(|(waiting, _)| *waiting != stream);
     }
 
     pub(in crate::driver) fn has_requests(&self) -> bool {
-        !self.full.is_empty()
+        !self.requests.is_empty()
     }
 
     /// Removes and returns the request of the stream that has been without a new lane for the longest time.
     ///
-    /// Serving requests in their order would be unfair. A stream that has only its own window writes whenever that
-    /// window advances, and each write sends its request to the back, while a stream with lanes keeps its place.
+    /// First come, first served would starve streams without lanes. Such a stream writes a little whenever its window
+    /// advances, and each write withdraws its request and queues a new one at the back. A stream with lanes would keep
+    /// its place meanwhile.
     fn take_request(&mut self) -> Option<(StreamId, u64)> {
         // `None` is the least value, so a stream that has never had a lane goes first.
         let opened_at = |stream| self.writers.get(stream)?.opened_at;
-        let requests = self.full.iter().enumerate();
+        let requests = self.requests.iter().enumerate();
         let (index, _) = requests.min_by_key(|(_, (stream, _))| opened_at(stream))?;
-        self.full.remove(index)
+        self.requests.remove(index)
     }
 
     /// Opens a lane for the stream whose turn it is, and returns that stream, whose writer the caller must wake.
@@ -177,8 +178,8 @@ impl OutgoingLanes {
             let Some(writer) = writer.filter(|writer| writer.may_open(now)) else {
                 continue;
             };
-            // The last lane is still empty, so its window cannot be full: the connection's limit has blocked the
-            // stream.
+            // Nothing was written to the last lane yet. The stream is therefore blocked by the connection's limit and
+            // not by its window, and another lane would not help.
             if writer.last_offset == Some(offset) {
                 continue;
             }
@@ -231,7 +232,7 @@ impl OutgoingLanes {
         let Some((stream, writer)) = self.remove_lane(lane) else {
             return;
         };
-        if writer.is_finished && writer.unacknowledged.is_empty() && !writer.is_refused {
+        if writer.is_finished && writer.unacknowledged.is_empty() && !writer.has_stopped_lane {
             self.writers.remove(&stream);
             let mut stream = proto.send_stream(stream);
             // A stream that the peer has stopped meanwhile needs a reset instead. Its code is the peer's reason,
@@ -242,12 +243,14 @@ impl OutgoingLanes {
         }
     }
 
-    /// Resets a unidirectional stream that the peer has stopped. If it is a lane, its stream takes no more data. If it
-    /// is a permit, the peer has merely read it.
+    /// Handles a STOP_SENDING for a unidirectional stream, by resetting that stream.
+    ///
+    /// If `lane` is a lane, the stream that it continues accepts no more data. It may also be a permit that this side
+    /// has sent as a receiver: the peer stops a permit after reading it, which is no failure.
     pub(super) fn refused(&mut self, proto: &mut Connection, lane: StreamId) {
         let _ = proto.send_stream(lane).reset(UNUSED);
         if let Some((_, writer)) = self.remove_lane(lane) {
-            writer.is_refused = true;
+            writer.has_stopped_lane = true;
         }
     }
 
