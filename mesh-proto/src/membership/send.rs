@@ -10,8 +10,9 @@ use crate::wire::{Frame, Gossip, GossipKind, GossipMessage, MemberUpdate, Profil
 impl Membership {
     /// Sends a packet from foca, unless another process has superseded this proxy.
     ///
-    /// A changed profile is a new identity for foca, which then reports the earlier one as dead. Peers must not receive
-    /// that, so updates about this proxy are removed, except the one with which it leaves.
+    /// foca identifies a member by its name, its start and the *revision* of its profile (its addresses and state). So
+    /// when this proxy changes its profile from revision 1 to 2, foca reports that revision 1 is dead. Peers must not
+    /// receive that. All updates about this proxy are therefore removed, except the one that announces that it leaves.
     pub(super) fn send_packet(&mut self, mut gossip: Gossip) {
         if self.superseded_by().is_some() {
             return;
@@ -27,8 +28,8 @@ impl Membership {
         self.send(gossip);
     }
 
-    /// Selects a connected member for gossip that foca addressed to a member without a connection: foca
-    /// sends each update a limited number of times, and none of them should be lost.
+    /// Readdresses gossip to a random live, connected member if there is no connection to the receiver that foca chose.
+    /// foca sends each update only a limited number of times, so a packet that cannot be delivered would waste one.
     fn redirect_to_connected(&mut self, message: &mut GossipMessage) {
         // These two kinds only spread updates and heads, so any member can receive them. The other kinds, such as
         // probes, are meant for their receiver.
@@ -45,12 +46,13 @@ impl Membership {
 
     /// Sends updates to one proxy, together with this proxy's own state.
     pub(super) fn send_updates(&mut self, to: ProfileId, updates: Vec<MemberUpdate>) {
-        // The incarnation is that of foca's last packet. If the revision has changed since, it starts at 0 again.
-        let (revision, incarnation) = self.incarnation;
+        // The incarnation is SWIM's counter, which a member raises to refute a suspicion. This packet bypasses foca, so
+        // it repeats the value from foca's last packet. A new revision starts at 0 again.
+        let (last_revision, last_incarnation) = self.incarnation;
         let message = GossipMessage {
             from: Profile::clone(&self.own),
-            incarnation: if revision == self.own.revision {
-                incarnation
+            incarnation: if last_revision == self.own.revision {
+                last_incarnation
             } else {
                 0
             },

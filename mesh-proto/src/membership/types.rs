@@ -1,8 +1,9 @@
 //! The settings that a [`Membership`](super::Membership) takes, and the results and events that it returns to its
 //! driver.
 //!
-//! The [parent module](super) describes the gossip protocol. An *epoch* numbers the starts of a proxy, and a *revision*
-//! the versions of its profile within one start.
+//! The [parent module](super) describes the gossip protocol, SWIM, which the crate `foca` implements. The *driver* is
+//! the code that does its I/O. A *profile* is what a proxy states about itself, such as its addresses. An *epoch*
+//! numbers the starts of a proxy, and a *revision* the versions of its profile within one start.
 
 use std::time::Duration;
 
@@ -49,11 +50,11 @@ impl Default for Settings {
 /// The result of handling a profile that a peer has sent.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PeerAdmission {
-    /// The peer is accepted. It is known with this profile or a later one, unless this proxy has left or is superseded,
-    /// and so no longer updates its view.
+    /// The peer is accepted, and its profile is stored unless a later one is known. A proxy that has left or is
+    /// [superseded](Event::Superseded) also returns this, but stores nothing.
     Taken,
-    /// The peer is listed as dead, or its name is used by another process, at this epoch and revision.
-    /// Notify the peer, which then raises its revision ([`Membership::taken_for_dead`]).
+    /// This epoch and revision of the peer were declared dead, or another process uses them. The driver must notify the
+    /// peer, which then raises its revision ([`Membership::taken_for_dead`]).
     ///
     /// [`Membership::taken_for_dead`]: super::Membership::taken_for_dead
     Dead {
@@ -62,8 +63,8 @@ pub enum PeerAdmission {
         /// The revision that the peer must exceed.
         revision: u32,
     },
-    /// A later start of that name is known. Notify the peer ([`Membership::taken_for_dead`] with that
-    /// epoch), which then stops sending.
+    /// The peer is outdated: a process with the same name has started after it. The driver must send the peer that
+    /// epoch, and the peer then stops sending gossip ([`Membership::taken_for_dead`]).
     ///
     /// [`Membership::taken_for_dead`]: super::Membership::taken_for_dead
     Older {
@@ -111,7 +112,8 @@ pub enum Event {
     ///
     /// [`Membership::resume`]: super::Membership::resume
     Superseded {
-        /// The epoch of that process: a higher one for a later start, or this proxy's own for a clone.
+        /// The epoch of that process. It is higher than this proxy's if that process started later, and equal if the
+        /// two are clones.
         epoch: u64,
     },
     /// This proxy was declared dead and has raised its revision: send the peers its new profile.

@@ -163,8 +163,8 @@ impl<'a, 's> PendingDial<'a, 's> {
         }
     }
 
-    /// Fixes which early bytes this attempt sends, and returns their number for the offer of a resumable stream. If
-    /// there are none yet, it first waits at most `wait` for some.
+    /// Freezes the early bytes of this attempt, so that later ones wait for the answer. Returns their number for the
+    /// offer of a resumable stream. If there are none yet, it first waits at most `wait` for some.
     ///
     /// The early bytes are not in frames, so the agent needs their number to know where the frames begin.
     pub async fn seal_early_bytes(&mut self, wait: Duration) -> Result<u16, DialFailure> {

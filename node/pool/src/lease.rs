@@ -1,11 +1,13 @@
 //! Shares the pool's state machine between tasks, and ties each of its leases to a guard.
 //!
-//! [`Pool`] is a pure state machine. [`PoolState`] puts it behind a lock, and supplies its time and randomness. The
-//! *driver*, [`crate::run`], polls it for actions.
+//! The *pool* is an agent's set of connections to proxies. [`Pool`], a pure state machine, decides which ones to open
+//! and close. [`PoolState`] puts it behind a lock, and supplies its time and randomness. The *driver*, [`crate::run`],
+//! polls it for actions.
 //!
-//! A *lease* is the state machine's permission for one attempt to connect, which it calls a *dial*, and then identifies
-//! the connection. A lease that is never returned would count as a dial or a connection forever. So the task of a
-//! connection holds it as a [`Lease`], reports all events through that guard, and returns the lease by dropping it.
+//! A *lease* is the state machine's permission for one attempt to connect (a *dial*). If the attempt succeeds, the same
+//! lease identifies the connection. A lease that is never returned would count as a dial or a connection forever. So
+//! the task of a connection holds it as a [`Lease`], reports all events through that guard, and returns the lease by
+//! dropping it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -33,8 +35,9 @@ use crate::metrics::AgentMetrics;
 
 const LOG_TARGET: &str = "node::agent::pool";
 
-/// A warning is logged once this many lists of members on one connection were stale, that is, named an earlier start or
-/// generation of a proxy than the agent knows. A single one is normal, because any proxy may lag behind for a moment.
+/// The number of stale lists of members on one connection at which a warning is logged. A list is stale if it names an
+/// earlier start or rollout (*generation*) of a proxy than the agent knows. A single one is normal, because any proxy
+/// may lag behind for a moment.
 const STALE_VIEWS: u32 = 3;
 
 /// The pool's state machine, shared by its driver and the tasks of its connections.
@@ -125,8 +128,8 @@ impl PoolState {
         self.step(|pool, _, _| pool.configure(addresses, connection_count));
     }
 
-    /// Sets whether streams wait for a connection, and would end without one: see [`Pool::set_urgent`]. This affects
-    /// only later waits, so the driver is not woken.
+    /// Sets whether any stream will end unless the agent connects soon. While the pool has no connection, its backoff
+    /// then does not grow. This affects only later waits, so the driver is not woken.
     pub(super) fn set_urgent(&self, is_urgent: bool) {
         self.lock().pool.set_urgent(is_urgent);
     }
@@ -193,7 +196,7 @@ impl PoolState {
         }
     }
 
-    /// Returns the duration over which the agents of a fleet distribute their dials.
+    /// Returns the time window over which all agents spread their dials, so that they do not reconnect at once.
     pub(super) fn spread(&self) -> Duration {
         self.lock().pool.spread()
     }
@@ -287,11 +290,11 @@ impl Drop for Lease {
         let connected = self.connected;
         tracing::trace!(target: LOG_TARGET, lease = id.get(), was_connected = connected, "returning a lease");
         self.state.lock().against_rebalancing.remove(&id);
-        self.state.step(|pool, now, draw| {
+        self.state.step(|pool, now, jitter| {
             if connected {
-                pool.closed(now, id, draw);
+                pool.closed(now, id, jitter);
             } else {
-                pool.failed(now, id, draw);
+                pool.failed(now, id, jitter);
             }
         });
         self.state.lock().releases.remove(&id);
@@ -299,8 +302,8 @@ impl Drop for Lease {
 }
 
 impl Lease {
-    /// Whether the attempt may connect to `proxy`. Only an attempt that rebalances rejects proxies: those that it is
-    /// not looking for.
+    /// Whether the attempt may connect to `proxy`. This can be `false` only while the pool moves a connection to
+    /// certain proxies (it *rebalances*), and another one has answered.
     pub(super) fn accepts(&self, proxy: &NodeName) -> bool {
         self.state.lock().pool.accepts(self.id, proxy)
     }
@@ -316,8 +319,8 @@ impl Lease {
             generation: hello.generation,
         };
         let id = self.id;
-        let verdict = self.state.step(|pool, now, draw| {
-            let verdict = pool.connected(now, id, reached, draw);
+        let verdict = self.state.step(|pool, now, jitter| {
+            let verdict = pool.connected(now, id, reached, jitter);
             // The hello is applied as a list with one member, because the proxy's full list arrives later.
             if verdict == Verdict::Keep {
                 pool.members(now, Some(id), vec![member_from_hello(hello)]);
@@ -339,8 +342,11 @@ impl Lease {
         quic: &Connection,
     ) {
         let rtt = quic.rtt();
-        let own = quic.min_rtt();
-        let round_trips = members.round_trips().map(|peers| RoundTrips { own, peers });
+        let min_rtt = quic.min_rtt();
+        let round_trips = members.round_trips().map(|peers| RoundTrips {
+            own: min_rtt,
+            peers,
+        });
         let spread = Duration::from_millis(members.reconnect_spread_ms);
         let count = members.agent_connection_count;
         if members.allows_rebalancing() {
@@ -386,7 +392,8 @@ impl Lease {
         self.state.lock().pool.take_fallback(self.id)
     }
 
-    /// Reports that a configured address has answered, so that the attempt no longer counts as one to a certain proxy.
+    /// Reports that the fallback has answered first. The proxy that the attempt was meant for then counts as
+    /// unreachable.
     pub(super) fn fallback_answered(&self) {
         self.state.lock().pool.fallback_answered(self.id);
     }
@@ -394,20 +401,21 @@ impl Lease {
     /// Reports whether the connection is [silent](mesh_proto::silence). The pool replaces a silent one like a lost one.
     pub(super) fn set_silent(&self, is_silent: bool) {
         tracing::trace!(target: LOG_TARGET, lease = self.id.get(), is_silent, "reporting whether a connection is silent");
-        self.state.step(|pool, now, draw| {
+        self.state.step(|pool, now, jitter| {
             if is_silent {
-                pool.silent(now, self.id, draw);
+                pool.silent(now, self.id, jitter);
             } else {
                 pool.answered(now, self.id);
             }
         });
     }
 
-    /// Reports a stateless reset of the silent connection, which shows that its proxy has started again. Abandons the
-    /// attempts that the state machine wants to begin anew: see [`Pool::reset_by_proxy`].
+    /// Reports a stateless reset of the silent connection, which shows that its proxy has restarted. Abandons the
+    /// pending attempts that [`Pool::reset_by_proxy`] returns: those of all agents would otherwise retransmit at the
+    /// same time.
     pub(super) fn reset_by_proxy(&self) {
         let state = &self.state;
-        for dial in state.step(|pool, now, draw| pool.reset_by_proxy(now, self.id, draw)) {
+        for dial in state.step(|pool, now, jitter| pool.reset_by_proxy(now, self.id, jitter)) {
             tracing::trace!(target: LOG_TARGET, lease = dial.get(), reset_lease = self.id.get(), "abandoning an attempt, because a proxy has restarted");
             // An attempt ends on any release, so the reason does not matter.
             state.release(dial, ReleaseReason::Surplus);
@@ -418,7 +426,7 @@ impl Lease {
     pub(super) fn draining(&self, within: Duration) {
         tracing::trace!(target: LOG_TARGET, lease = self.id.get(), ?within, "reporting that a proxy is draining");
         self.state
-            .step(|pool, now, draw| pool.draining(now, self.id, within, draw));
+            .step(|pool, now, jitter| pool.draining(now, self.id, within, jitter));
     }
 }
 

@@ -4,8 +4,9 @@
 //! the two ends; [`mesh_io::forward::resumable`] explains how bytes continue on a new one. The agent keeps its
 //! connection to the target meanwhile. `serve.rs` calls this module at two points:
 //!
-//! - A dial contains an *offer* to make its stream resumable. [`accept_offer`] decides on it, and [`begin`] answers
-//!   with a *ticket*, which has the random id of the stream and the id of this process.
+//! - A *dial*, the request for a new stream to a target, contains an *offer* to make that stream resumable.
+//!   [`accept_offer`] decides on it, and [`begin`] answers with a *ticket*, which has the random id of the stream and
+//!   the id of this process.
 //! - Later, the origin presents that ticket in a *request to resume*, which arrives on a new path. [`serve`] checks the
 //!   request, and passes the path to the stream. The origin numbers these requests, and the number is the *attempt*.
 //!
@@ -84,8 +85,9 @@ pub(super) async fn serve(
     mut send: TunnelSend,
     mut recv: RecvStream,
 ) {
-    // This is no request of the origin, but a *notice*: a proxy reports that it has refused that attempt. Without the
-    // notice, the agent would keep the target's connection until the timeout.
+    // A proxy that refuses the origin's request informs the agent with a *notice*, which has the form of a request.
+    // Without it, the agent would keep the target's connection until the timeout. A notice is only recorded, and its
+    // QUIC stream is closed with a refusal.
     if let Some(attempt) = dial.refused_attempt() {
         record_refusal(context, dial, request.id, attempt);
         let answer = Refused::new(Reason::BadTarget, "a notice opens no path");
@@ -100,14 +102,14 @@ pub(super) async fn serve(
         () = tokio::time::sleep(deadline) => Err(timed_out(&dial.target, deadline)),
     };
 
-    let report = |first: Option<&Dial>, refused: Option<&Refused>| {
+    let report = |original_dial: Option<&Dial>, refused: Option<&Refused>| {
         context.pool.metrics.resumed(refused);
         access::log_resumption(
             &context.pool.name,
             &context.pool.cluster,
             &connection.proxy,
             dial,
-            first,
+            original_dial,
             refused,
         );
     };
@@ -124,9 +126,9 @@ pub(super) async fn serve(
         }
     };
 
-    // If the path stalls, it counts for the same client as the stream's first dial.
+    // Attribute the new path to the client that opened the stream, in case it stalls.
     send.meter().set_client(&entry.dial);
-    let first = entry.dial.clone();
+    let original = entry.dial.clone();
     let (outcome, attached) = oneshot::channel();
     entry.offer_path(NewPath {
         tunnel: as_path(context, connection, send, recv),
@@ -140,7 +142,7 @@ pub(super) async fn serve(
     // below. This function must therefore not keep the entry alive.
     drop(entry);
     let why = match attached.await {
-        Ok(Ok(())) => return report(Some(&first.dial), None),
+        Ok(Ok(())) => return report(Some(&original.dial), None),
         Ok(Err(violation)) => format!("the request is outdated: {violation}"),
         Err(_) => "a later request has replaced this one, or the stream has ended".to_owned(),
     };
@@ -152,10 +154,10 @@ pub(super) async fn serve(
 /// This ends the stream if it has no path, or loses its path soon. A stream whose path works continues.
 fn record_refusal(context: &ServeContext, dial: &Dial, id: ResumeId, attempt: u64) {
     if let Some(entry) = context.resumable.find(id, dial) {
-        // The origin can notice the loss of a path before the agent does. If the agent still has the path after this
-        // time, the path was working, and the refusal no longer counts.
-        let detection = 2 * context.config().common.quic.idle_timeout;
-        entry.refuse_attempt(attempt, Instant::now() + detection);
+        // The origin can notice the loss of a path before the agent does, so the refusal stays valid until the agent
+        // would have noticed too. A path that outlasts this time was working.
+        let time_to_notice_loss = 2 * context.config().common.quic.idle_timeout;
+        entry.refuse_attempt(attempt, Instant::now() + time_to_notice_loss);
     }
 }
 
@@ -199,8 +201,8 @@ async fn admit(
 
 /// Turns a QUIC stream into a path.
 ///
-/// A connection that the agent leaves stays open until the tasks of its streams have ended. A resumable stream is not
-/// among those tasks, so the path holds a token that keeps the connection open in the same way.
+/// The agent closes a connection that it no longer needs only after the tasks of its streams have ended. A resumable
+/// stream's task does not belong to the connection, so the path holds a token that keeps the connection open instead.
 fn as_path(
     context: &ServeContext,
     connection: &ProxyConnectionHandle,

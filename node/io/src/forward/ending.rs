@@ -35,7 +35,7 @@ const DISCARD_PAUSE: Duration = Duration::from_millis(1);
 
 /// How long a socket must be unread before it is watched for a failure. Watching costs four system calls, and most
 /// pauses are shorter.
-const UNWATCHED: Duration = Duration::from_millis(100);
+const WATCH_DELAY: Duration = Duration::from_millis(100);
 
 /// Notices the failure of a socket that is not read.
 ///
@@ -43,7 +43,7 @@ const UNWATCHED: Duration = Duration::from_millis(100);
 /// bytes. Call [`Self::poll`] during such times, and [`Self::stop`] when reading continues.
 #[derive(Default)]
 pub(crate) struct FailureWatch {
-    /// The delay of [`UNWATCHED`] before the watch begins.
+    /// The delay of [`WATCH_DELAY`] before the watch begins.
     unread: Option<Pin<Box<Sleep>>>,
     /// Completes when the socket fails. It is created after that delay.
     broken: Option<BoxFuture<'static, ()>>,
@@ -61,7 +61,7 @@ impl FailureWatch {
         if self.broken.is_none() {
             let unread = self
                 .unread
-                .get_or_insert_with(|| Box::pin(sleep(UNWATCHED)));
+                .get_or_insert_with(|| Box::pin(sleep(WATCH_DELAY)));
             ready!(unread.as_mut().poll(cx));
         }
         ready!(self.broken.get_or_insert_with(watch).as_mut().poll(cx));
@@ -96,9 +96,8 @@ pub(super) async fn while_moving(mut work: impl FnMut(&mut Context<'_>) -> (Poll
 /// Waits until a socket that is set to reset on close has sent the bytes that were written to it, for at most
 /// [`DELIVERY_GRACE`].
 ///
-/// `is_whole` means that these bytes are complete, and that their end of file was written too. In that case, this waits
-/// up to [`LINGER`] for the end of file of the socket's peer instead. If that arrives, the socket closes without a
-/// reset.
+/// `is_whole` means that this direction is complete: all bytes and the FIN were written. The function then waits up to
+/// [`LINGER`] for the peer's FIN instead. If that arrives, the socket closes without a reset.
 pub(super) async fn deliver_written(socket: &mut Box<dyn Socket>, is_whole: bool) {
     let mut unwanted = Discard::default();
     if is_whole {

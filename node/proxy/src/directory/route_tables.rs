@@ -1,8 +1,8 @@
 //! The route tables, shared between tasks: they record which proxy holds which agent.
 //!
-//! The state machines are in [`mesh_proto::routes`], which defines the terms. In short, a *row* states that a proxy,
-//! its *owner*, has a connection to one process of an agent. Each peer is a *reader* of the owner's rows, and keeps a
-//! *copy*.
+//! The state machines are in [`mesh_proto::routes`]. An example shows the terms: an agent's process connects to the
+//! proxy p1, which adds a *row* for it and is that row's *owner*. Each peer of p1 is a *reader*: it receives p1's rows
+//! on a stream, and keeps a *copy* of them. A *head* is the version of the rows or of a copy.
 //!
 //! The task of an agent's connection adds a row with [`RouteTable::add_route`]. `peers/routes.rs` sends the rows to
 //! each peer, and applies the frames of peers to the copies. The router looks up [`RouteTable::holders`].
@@ -28,8 +28,8 @@ const CONFIRM_DEADLINE: Duration = Duration::from_millis(500);
 pub(crate) enum RouteKind {
     /// Agents of this cluster.
     Agents,
-    /// Other clusters. They have separate streams, because not every proxy version accepts cluster names among the
-    /// routes. Gossip does not announce the state of these routes, which are few.
+    /// Other clusters, which connect to a proxy like agents. Their routes use separate streams, because not every proxy
+    /// version accepts a cluster's name in a row. Gossip does not announce the head of these routes, which are few.
     Clusters,
 }
 
@@ -75,11 +75,11 @@ pub(crate) struct RouteTable {
     pub(crate) changes: Changes,
     copies: RwLock<PeerRoutes>,
     /// For the id of each [`RouteReader`], the sequence number of the last own change that it has confirmed.
-    confirmed: Mutex<BTreeMap<u64, u64>>,
+    confirmed_by_reader: Mutex<BTreeMap<u64, u64>>,
     /// Notified when a reader confirms a change or ends.
     confirmations: Changes,
     next_reader: AtomicU64,
-    /// Notified when gossip announces the state of a peer's routes.
+    /// Notified when gossip announces the head of a peer's routes.
     pub(crate) announcements: Changes,
     /// Notified when the copy of a peer's routes has become complete.
     pub(crate) copied: Changes,
@@ -92,7 +92,7 @@ impl RouteTable {
             own: Mutex::new(OwnRoutes::new(epoch, &Limits::default())),
             changes: Changes::default(),
             copies: RwLock::new(PeerRoutes::new(Limits::default())),
-            confirmed: Mutex::default(),
+            confirmed_by_reader: Mutex::default(),
             confirmations: Changes::default(),
             next_reader: AtomicU64::new(0),
             announcements: Changes::default(),
@@ -100,7 +100,8 @@ impl RouteTable {
         }
     }
 
-    /// Continues with a higher epoch, the number that tells the starts of this proxy apart.
+    /// Moves the own rows to a higher *epoch*, the number that identifies one start of this proxy. Readers must then
+    /// reopen their streams, because their copies belong to the old epoch.
     pub(crate) fn begin_epoch(&self, epoch: u64) {
         self.own().begin_epoch(epoch);
         self.changes.notify();
@@ -118,13 +119,15 @@ impl RouteTable {
         self.copies.write()
     }
 
-    fn confirmed(&self) -> MutexGuard<'_, BTreeMap<u64, u64>> {
-        self.confirmed.lock()
+    fn confirmed_by_reader(&self) -> MutexGuard<'_, BTreeMap<u64, u64>> {
+        self.confirmed_by_reader.lock()
     }
 
     /// Whether all current readers have confirmed the own changes up to `sequence`. Without readers, that is true.
     fn is_confirmed(&self, sequence: u64) -> bool {
-        self.confirmed().values().all(|known| *known >= sequence)
+        self.confirmed_by_reader()
+            .values()
+            .all(|known| *known >= sequence)
     }
 
     /// Adds a route to an agent until the guard is dropped.
@@ -152,7 +155,7 @@ impl RouteTable {
             .collect()
     }
 
-    /// The state of the copy of a peer's routes; `None` if the copy is incomplete.
+    /// The head of the copy of a peer's routes; `None` if the copy is incomplete.
     pub(crate) fn copy_head(&self, owner: &NodeName) -> Option<Head> {
         self.copies().have(owner)
     }
@@ -162,12 +165,12 @@ impl RouteTable {
         self.copies().only_at(owner).cloned().collect()
     }
 
-    /// The next agents at peers after `after`, ordered by name.
+    /// One page of the agents at peers, ordered by name: at most `agents_max`, whose names follow `after`.
     pub(crate) fn agents(&self, after: Option<&AgentName>, agents_max: usize) -> Vec<AgentName> {
         self.copies().agents(after, agents_max).cloned().collect()
     }
 
-    /// The number of distinct agents among those at peers and `others`, which has no duplicates.
+    /// Counts the agents that are at a peer or in `others`, each only once. `others` must have no duplicates.
     pub(crate) fn count_with(&self, others: &[NodeName]) -> usize {
         let copies = self.copies();
         let is_at_no_peer = |name: &&NodeName| copies.holders(&(*name).into()).next().is_none();
@@ -182,7 +185,7 @@ impl RouteTable {
             .collect()
     }
 
-    /// The next agents at peers after `after`, ordered by name, each with the peers that hold it.
+    /// Like [`Self::agents`], and returns each agent with the peers that hold it.
     pub(crate) fn holders_after(
         &self,
         after: Option<&AgentName>,
@@ -206,7 +209,7 @@ impl RouteTable {
         self.announcements.notify();
     }
 
-    /// Whether the copy of a peer's routes is behind `head`, the state that gossip has announced for them.
+    /// Whether the copy of a peer's routes is behind `head`, which gossip has announced for them.
     pub(crate) fn is_behind(&self, owner: &NodeName, head: RoutesHead) -> bool {
         let copies = self.copies();
         let head = Head {
@@ -234,12 +237,15 @@ impl RouteGuard {
     /// agent's registration.
     pub(crate) async fn confirmed(&self) {
         let mut confirmations = self.routing.confirmations.watch();
-        let known = async {
+        let all_confirmed = async {
             while !self.routing.is_confirmed(self.sequence) {
                 confirmations.changed().await;
             }
         };
-        if tokio::time::timeout(CONFIRM_DEADLINE, known).await.is_err() {
+        if tokio::time::timeout(CONFIRM_DEADLINE, all_confirmed)
+            .await
+            .is_err()
+        {
             tracing::debug!(target: LOG_TARGET, agent = %self.agent, "a peer has not confirmed the agent's route in time");
         }
     }
@@ -265,7 +271,7 @@ impl<'a> RouteReader<'a> {
     /// Registers a reader that has confirmed nothing yet, which is sequence 0.
     pub(crate) fn new(routing: &'a RouteTable, cursor: Cursor) -> Self {
         let id = routing.next_reader.fetch_add(1, Ordering::Relaxed);
-        routing.confirmed().insert(id, 0);
+        routing.confirmed_by_reader().insert(id, 0);
         Self {
             routing,
             id,
@@ -279,7 +285,7 @@ impl<'a> RouteReader<'a> {
 
     /// Records that the peer has all own changes up to `sequence`.
     pub(crate) fn confirm(&self, sequence: u64) {
-        if let Some(before) = self.routing.confirmed().get_mut(&self.id) {
+        if let Some(before) = self.routing.confirmed_by_reader().get_mut(&self.id) {
             *before = sequence.max(*before);
         }
         self.routing.confirmations.notify();
@@ -288,7 +294,7 @@ impl<'a> RouteReader<'a> {
 
 impl Drop for RouteReader<'_> {
     fn drop(&mut self) {
-        let removed = self.routing.confirmed().remove(&self.id);
+        let removed = self.routing.confirmed_by_reader().remove(&self.id);
         debug_assert!(removed.is_some(), "each reader has an entry");
         self.routing.confirmations.notify();
     }

@@ -132,7 +132,8 @@ impl PeerError {
         )
     }
 
-    /// Whether the other side closed the connection because it does not need it.
+    /// Whether the other side closed the connection because it does not need it. This tests for
+    /// [`CloseCode::Superseded`], and not for [`Self::Superseded`].
     pub(super) fn is_superseded(&self) -> bool {
         self.close_reason() == Some(CloseReason::Peer(Some(CloseCode::Superseded)))
     }
@@ -266,8 +267,8 @@ impl Peers {
                 "its first stream is not a control stream",
             ));
         };
-        // Agents get the same answer, with the number of processes that are connected under their name. That number
-        // does not apply to a proxy, so it is 0.
+        // The dialer only tests whether it would be accepted. The answer has a count of the processes with the dialer's
+        // name, which applies only to agents, so it is 0 here.
         if open.is_check_only() {
             control
                 .send
@@ -336,9 +337,9 @@ impl Peers {
         let profile = hello.profile;
         // After its hello, a newer peer may send any number of optional frames that this version does not know.
         control.reader.skip_without_limit();
-        // This connection is the *successor* of the earlier ones of the same process, which may have an older
-        // certificate. If the new certificate is denied, that process must lose them too. This call ends them, so it
-        // precedes the check that returns.
+        // The peer's process may have earlier connections with an older certificate. If its new certificate is denied,
+        // those must end too. This call records the new certificate on them and ends them in that case, so it must
+        // precede the check below, which returns early.
         trusted::record_peer_successor(&self.settings, &self.links, &profile, connection);
         self.settings
             .check_connection(connection)

@@ -1,12 +1,12 @@
 //! Remembers the peers and the entrances that this proxy has had, also across restarts.
 //!
 //! An *entrance* is a way into the mesh that need not exist at every proxy, such as a host name or a published port.
-//! The config does not show one that was removed, although a peer with old files may still serve it. The comparison of
-//! access rules uses the former entrances to distinguish a site that this proxy has removed from one that it never had.
+//! Proxies compare their access rules to find a peer with outdated files. Suppose that a peer serves `old.example.com`
+//! and this proxy does not. Only the former entrances show whether this proxy has removed that name, or never had it.
 //!
-//! Gossip forgets a stopped proxy after minutes, although that proxy may return with old files, and bring removed
-//! access back. The former peers show which proxies a report of the admin API lacks, and where [`super::source_dial`]
-//! can dial them.
+//! Gossip forgets a stopped proxy after minutes, but that proxy may return with old files, and bring removed access
+//! back. With the former peers, the admin API can name the proxies that are missing from a report, and
+//! [`super::source_dial`] knows their addresses.
 //!
 //! This file keeps the [`ProxyHistory`] current and stores it.
 
@@ -136,9 +136,10 @@ impl History {
             .map(|profile| {
                 PastPeer {
                     appends_denials: match links.best(&profile.name) {
-                        // Earlier versions append a line to the deny list for each new time of an `issued-before`
-                        // entry, and this proxy must do the same while it has such a peer. They are the versions that
-                        // do not compare access rules. Without a connection, the recorded value stays.
+                        // This marks a peer of an earlier version, recognized by not comparing access rules. When the
+                        // time of an `issued-before` entry changes, such a peer appends a line to the deny list, and
+                        // this proxy must do the same while it has that peer. Without a connection, the recorded value
+                        // stays.
                         Some(link) => !link.compares_access,
                         None => before
                             .iter()

@@ -1,10 +1,11 @@
 //! Dials of UDP flows. A *flow* is the exchange of packets between one client and one UDP target.
 //!
-//! The UDP ingress and other nodes request flows through [`Router::dial_flow`]. A flow through an agent is dialled like
-//! a stream, with the same checks and the same search, and its stream is then wrapped as a [`FlowEnd`], which sends and
-//! receives packets. For a target of this proxy, the end is a UDP socket.
+//! To *dial* a flow is to request it from the router, with [`Router::dial_flow`]. The result is a [`FlowEnd`], which
+//! sends and receives packets. If an agent serves the target, the router dials a QUIC stream as it does for TCP, with
+//! the same checks and the same search for the agent, and wraps that stream. If this proxy reaches the target itself,
+//! the end is a UDP socket.
 //!
-//! - [`verdict`] finds out whether the target of a flow runs, which its dial does not show.
+//! UDP has no handshake, so a dial succeeds even if the target is down. [`verdict`] detects that from the flow itself.
 
 pub(super) mod verdict;
 
@@ -55,8 +56,11 @@ impl DialledFlow {
         self
     }
 
-    /// Lets the flow influence the choice among several agents: a closed port pauses the agent, so that other agents
-    /// are preferred for a while, and an answer ends the pause. `load` is `None` if there was no choice.
+    /// Reports the target's health to the load balancer. If the target's port is closed, the agent is *paused*: other
+    /// agents are preferred for a while. An answer from the target ends the pause.
+    ///
+    /// `load` names the agent that the balancer chose. It is `None` if there was no choice, and nothing is reported
+    /// then.
     pub(super) fn balanced(mut self, load: Option<LoadGuard>, target: DialTarget) -> Self {
         if let Some(load) = load {
             self.end = on_verdict(self.end, move |verdict| {

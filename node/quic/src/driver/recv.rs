@@ -220,8 +220,8 @@ impl RecvStream {
         let shared = self.connection.shared();
         let mut locked = shared.lock();
         let state = &mut *locked;
-        // A task that forwards a stream polls both directions whenever one of them has data. New data removes the
-        // waker, so nothing has arrived as long as it is registered.
+        // Skip a read that would find nothing: new data removes the waker, so none has arrived while it is still
+        // registered. This is common, because a forwarding task polls both directions whenever one of them has data.
         if let Some(waiting) = state.readers.get(&self.id)
             && waker.is_none_or(|waker| waiting.will_wake(waker))
         {

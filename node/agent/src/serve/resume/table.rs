@@ -9,7 +9,7 @@
 //! wins.
 //!
 //! A stream without a path is *detached*. It still holds its buffers and its connection to the target, so the table
-//! limits the number of detached streams of each principal.
+//! limits the number of detached streams of each *principal*, the identity that has opened them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -34,9 +34,8 @@ use crate::serve::targets::Reached;
 /// The least time between two warnings about the limit of detached streams.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
-/// How long a stream still waits after the loss of its path, if a request to resume was refused while it had that path.
-/// The origin may only have tried to move to a better path. After the loss it makes another request, which may be
-/// allowed.
+/// How long a stream waits after the loss of its path, if a request to resume was refused while that path still worked.
+/// That request may only have been a move to a better path, and the origin's next one may be allowed.
 const REFUSED_GRACE: Duration = Duration::from_secs(3);
 
 /// All resumable streams of an agent.
@@ -79,7 +78,7 @@ impl ResumableStreams {
             id,
             dial,
             peer,
-            next: Mutex::default(),
+            requests: Mutex::default(),
             arrived: Notify::new(),
             refusals: Notify::new(),
         });
@@ -92,12 +91,12 @@ impl ResumableStreams {
     /// A request that has already found the entry fails too, because the entry then has the highest possible attempt.
     pub(super) fn remove(&self, entry: &StreamEntry) {
         self.by_id.lock().remove(&entry.id);
-        let ended = NextPath {
+        let ended = Requests {
             attempt: u64::MAX,
-            ..NextPath::default()
+            ..Requests::default()
         };
         // Dropped after the lock is released.
-        let _waiting = std::mem::replace(&mut *entry.next.lock(), ended);
+        let _untaken_path = std::mem::replace(&mut *entry.requests.lock(), ended);
     }
 
     /// Returns the stream, if it has the principal and the target of `dial`.
@@ -182,7 +181,7 @@ pub(super) struct StreamEntry {
     pub(super) dial: Arc<ServedDial>,
     /// What the stream is connected to. Each request to resume checks that this is still allowed.
     pub(super) peer: Reached,
-    next: Mutex<NextPath>,
+    requests: Mutex<Requests>,
     /// Wakes [`Self::next_path`].
     arrived: Notify,
     /// Wakes [`Self::refused`].
@@ -191,37 +190,38 @@ pub(super) struct StreamEntry {
 
 /// The state of the requests to resume one stream.
 #[derive(Debug, Default)]
-struct NextPath {
+struct Requests {
     /// The highest attempt that was admitted: 0 before the first one, and `u64::MAX` after the stream has ended.
     attempt: u64,
     /// A new path that the stream's task has not taken yet.
     path: Option<Box<NewPath>>,
-    /// The highest attempt that was refused permanently, and the time until which the loss of the path therefore ends
-    /// the stream.
+    /// The highest attempt that was refused permanently, and when that refusal expires. Until then, the stream ends if
+    /// it has no path.
     refused: Option<(u64, Instant)>,
 }
 
 impl StreamEntry {
     /// Records `attempt`, and returns whether it is higher than all that were admitted before.
     pub(super) fn admit_attempt(&self, attempt: u64) -> bool {
-        let mut next = self.next.lock();
-        let is_higher = attempt > next.attempt;
-        next.attempt = next.attempt.max(attempt);
+        let mut requests = self.requests.lock();
+        let is_higher = attempt > requests.attempt;
+        requests.attempt = requests.attempt.max(attempt);
         is_higher
     }
 
     /// Records that `attempt` was refused permanently. The refusal counts until the time `until`, unless that attempt
     /// or a later one is admitted.
     pub(super) fn refuse_attempt(&self, attempt: u64, until: Instant) {
-        let mut next = self.next.lock();
-        next.refused = next.refused.max(Some((attempt, until)));
-        drop(next);
+        let mut requests = self.requests.lock();
+        requests.refused = requests.refused.max(Some((attempt, until)));
+        drop(requests);
         self.refusals.notify_one();
     }
 
     /// Completes when a stream that has just lost its path should end because of a refusal.
     ///
-    /// A refusal from before the call does so after [`REFUSED_GRACE`], and a later one at once.
+    /// If a refusal is already recorded, it completes after [`REFUSED_GRACE`]. Otherwise it completes as soon as one
+    /// arrives.
     pub(super) async fn refused(&self) {
         if self.is_refused() {
             return tokio::time::sleep(REFUSED_GRACE).await;
@@ -233,32 +233,33 @@ impl StreamEntry {
 
     /// Returns whether a refusal counts: it has not expired, and neither its attempt nor a later one was admitted.
     fn is_refused(&self) -> bool {
-        let next = self.next.lock();
-        next.refused
-            .is_some_and(|(attempt, until)| attempt > next.attempt && Instant::now() < until)
+        let requests = self.requests.lock();
+        requests
+            .refused
+            .is_some_and(|(attempt, until)| attempt > requests.attempt && Instant::now() < until)
     }
 
     /// Passes a path to the task, unless a higher attempt was admitted meanwhile.
     pub(super) fn offer_path(&self, path: NewPath) {
         let attempt = path.attempt;
         let mut path = Some(Box::new(path));
-        let mut next = self.next.lock();
+        let mut requests = self.requests.lock();
         debug_assert!(
-            attempt <= next.attempt,
+            attempt <= requests.attempt,
             "a path is offered only after its attempt was admitted"
         );
-        if attempt == next.attempt {
+        if attempt == requests.attempt {
             // The path that this replaces is dropped after the lock is released.
-            std::mem::swap(&mut next.path, &mut path);
+            std::mem::swap(&mut requests.path, &mut path);
         }
-        drop(next);
+        drop(requests);
         self.arrived.notify_one();
     }
 
     /// Waits for a path from [`Self::offer_path`], and takes it. Cancel safe.
     pub(super) async fn next_path(&self) -> Box<NewPath> {
         loop {
-            if let Some(path) = self.next.lock().path.take() {
+            if let Some(path) = self.requests.lock().path.take() {
                 return path;
             }
             self.arrived.notified().await;

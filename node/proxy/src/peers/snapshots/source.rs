@@ -1,8 +1,9 @@
 //! The rules of a source, the proxy that shares its config with followers.
 //!
-//! A *snapshot* is one version of that config. Its *lineage* is its ancestry, and *covers* another lineage if it equals
-//! it or descends from it. Each follower sends a *report* with the lineage of its last snapshot.
-//! [`crate::peers::snapshots`] has the state, and defines the other terms.
+//! A *snapshot* is one version of that config. Its *lineage* is its history, like that of a git commit: one lineage
+//! *covers* another if it equals it or descends from it. Each follower sends a *report* with the lineage of its last
+//! snapshot. *Denials* are the entries of a deny list, the identities that a proxy rejects. [`crate::peers::snapshots`]
+//! has the state.
 //!
 //! A source publishes a new snapshot whenever its files or its deny list change. But a source that was restored from a
 //! backup has old files, which could bring back access that was removed. It therefore waits for the reports of its
@@ -29,7 +30,7 @@ use crate::peers::history::PastPeer;
 pub(super) const NO_SOURCE: &str =
     "this proxy is no source: run the command at the one with proxy.serve_config";
 
-/// The files and the deny list in force at a source.
+/// What a source offers its followers to fetch: the files and the deny list that it currently uses.
 pub(super) struct Offer {
     pub(super) files: Arc<SharedFiles>,
     pub(super) deny: Arc<DenyList>,
@@ -59,9 +60,9 @@ impl Snapshots {
             self.become_source(state);
         }
 
-        // At a source, `saved.deny` has only the denials that it has taken over from other proxies. In the first call
-        // as a source, which finds no offer yet, add them to the own deny list. They remain in `saved.deny` until the
-        // file of the deny list has them.
+        // A source inherits denials from its former source, and from followers in `keep`. `saved.deny` preserves them
+        // until the own deny list has stored them in its file. Without an offer, this is the first call as a source, so
+        // they must still be added to that list.
         if state.offer.is_none() {
             self.merge_denials(&state.saved);
             self.end_following(state);
@@ -75,11 +76,11 @@ impl Snapshots {
 
         // Reuse the offer, with its digest and its encodings, if nothing has changed.
         let deny = self.settings.config().deny.clone();
-        let known = state
+        let unchanged = state
             .offer
             .take()
             .filter(|offer| Arc::ptr_eq(&offer.files, files) && Arc::ptr_eq(&offer.deny, &deny));
-        let mut offer = known.unwrap_or_else(|| Offer {
+        let mut offer = unchanged.unwrap_or_else(|| Offer {
             digest: files.digest_with(&deny),
             files: files.clone(),
             deny,
@@ -89,8 +90,8 @@ impl Snapshots {
         let reports = self.reports();
         let saved = &mut state.saved;
         self.record_followers(saved, &reports, &offer.digest);
-        // The start ends when each follower has sent its report, and its denials are in force here. A source that has
-        // lost its list of followers waits until `proxy.join_deadline` instead.
+        // A starting source waits until each follower has sent its report, and the follower's denials are enforced
+        // here. If it has lost its list of followers, it waits until `proxy.join_deadline` instead.
         let has_answered = |peer: &NodeName| reports.contains_key(peer) && self.has_adopted(peer);
         state.is_starting = state.is_starting
             && (state.lacks_followers || !saved.followers.iter().all(has_answered));
@@ -100,14 +101,15 @@ impl Snapshots {
         };
 
         if closure.is_none() {
-            // Stop waiting for followers that were forgotten or denied, which the history omits.
-            let known = self.history.peers();
+            // Drop the disconnected followers that `history` no longer lists: the operator has retired or denied them.
+            let remembered = self.history.peers();
             saved.followers.retain(|follower| {
-                reports.contains_key(follower) || known.iter().any(|peer| peer.name == *follower)
+                reports.contains_key(follower)
+                    || remembered.iter().any(|peer| peer.name == *follower)
             });
 
-            // Publish: the lineage gets the next number, under the random id (`run`) of this start. The followers learn
-            // of it from the next report of this proxy.
+            // Publish the changed content as the next snapshot. The lineage records its number and `run`, a random id
+            // of this start of the source. The followers learn of it from the next report of this proxy.
             if saved.digest != offer.digest {
                 saved.lineage.advance(
                     *state
@@ -142,8 +144,8 @@ impl Snapshots {
         peers
     }
 
-    /// Whether the denials of a follower are in force here, apart from those that name a proxy, which are never
-    /// adopted. Another task adopts the others: see `peers/adopter.rs`.
+    /// Whether this source enforces all denials that the follower `peer` has and the source's own list lacks. The task
+    /// in `peers/adopter.rs` *adopts* them. It never adopts the denial of a proxy, so those do not count.
     fn has_adopted(&self, peer: &NodeName) -> bool {
         let Some(link) = self.links.best(peer) else {
             return false;
@@ -151,9 +153,9 @@ impl Snapshots {
         let Some(list) = link.deny_list().complete() else {
             return false;
         };
-        let further = from_follower(&self.settings.config(), &link, &list).list;
+        let additional = from_follower(&self.settings.config(), &link, &list).list;
         let adopted = self.settings.adoption.denials.now();
-        let mut entries = further.entries.iter();
+        let mut entries = additional.entries.iter();
         entries.all(|entry| entry.names_proxy() || adopted.merged().includes(entry))
     }
 
@@ -198,8 +200,9 @@ impl Snapshots {
                 continue;
             }
             if report.digest == own_digest {
-                // The follower has the same content, so this source has lost only the number, as on a full disk.
-                // Clearing the digest makes it publish a snapshot that descends from the follower's.
+                // The follower has a later snapshot, but with the same content. So this source only failed to save that
+                // it had published it, as on a full disk. Clearing the digest makes it publish a snapshot that descends
+                // from the follower's.
                 saved.lineage.merge(&report.lineage);
                 saved.digest.clear();
             } else if saved.ahead.len() < MEMBERS_MAX {
@@ -211,8 +214,10 @@ impl Snapshots {
             .retain(|_, theirs| !saved.lineage.covers(theirs));
     }
 
-    /// Executes `mesh config recover --keep`: lets the files with this digest replace the copies of the connected
-    /// followers that are ahead, and takes over their denials. `who` names the caller for the audit log.
+    /// Executes `mesh config recover --keep`, with which the operator decides that the source's files win over those of
+    /// the connected followers that are ahead. Only the denials of these followers are kept.
+    ///
+    /// Fails unless `digest` is that of the source's current files. `who` names the caller for the audit log.
     ///
     /// A follower that is ahead and not connected closes this source again when it returns, because its denials are
     /// unknown.

@@ -1,8 +1,8 @@
 //! Records the hops that a dial tries, in order, so that `mesh explain` can show its path.
 //!
-//! A hop ([`NextHop`]) is a connection to the agent or to a peer. The caller sets
-//! [`crate::router::DialRequest::journal`], the search adds an entry for each step, and the caller reads them after the
-//! dial. Ordinary dials have no journal.
+//! A *dial* is a request for a stream to a target behind an agent. A *hop* ([`NextHop`]) is a connection over which
+//! this proxy sends it: to the agent, or to a peer proxy. The caller sets [`crate::router::DialRequest::journal`], the
+//! router adds an entry for each step, and the caller reads them after the dial. Ordinary dials have no journal.
 
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ pub(crate) enum JournalEntry {
     /// A connection of the agent here, or a peer that holds one.
     NextHop {
         hop: NextHop,
-        /// Why it failed; `None` if its other end has answered for the target.
+        /// Why it failed; `None` if it delivered the dial, even if the target then failed.
         failure: Option<Diagnosis>,
     },
     /// All other peers were queried whether they hold the agent.
@@ -57,8 +57,8 @@ impl Journal {
     }
 }
 
-/// Whether the other end of the hop has answered for the target. Returns `false` if it did not answer, has no
-/// connection of the agent, or accepts no dials.
+/// Whether the hop delivered the dial, and the refusal concerns the target, as for a closed port. Returns `false` if
+/// the other end did not answer, has no connection of the agent, or accepts no dials.
 fn is_about_target(refusal: &Refusal) -> bool {
     match refusal.reason {
         Reason::BadTarget

@@ -47,7 +47,7 @@ pub(super) struct Round {
     last_sent: Instant,
     last_acknowledged: Instant,
     /// When the last packet of the previous round was sent.
-    sent_after: Instant,
+    previous_last_sent: Instant,
     /// The time for which the sender had no data.
     paused: Duration,
 }
@@ -65,7 +65,7 @@ impl Round {
             ran_out: false,
             last_sent: began,
             last_acknowledged: began,
-            sent_after: began,
+            previous_last_sent: began,
             paused: Duration::ZERO,
         }
     }
@@ -112,7 +112,7 @@ impl Round {
 
         let next = Self {
             is_app_limited: self.ran_out,
-            sent_after: self.last_sent,
+            previous_last_sent: self.last_sent,
             ..Self::new(self.last_acknowledged)
         };
         Some(std::mem::replace(self, next))
@@ -123,7 +123,9 @@ impl Round {
     ///
     /// Acknowledgements can arrive in bursts, so the result is limited to the rate at which the packets were sent.
     pub(super) fn rate(&self, time_min: Duration) -> f64 {
-        let sending = self.last_sent.saturating_duration_since(self.sent_after);
+        let sending = self
+            .last_sent
+            .saturating_duration_since(self.previous_last_sent);
         let arriving = self.last_acknowledged.saturating_duration_since(self.began);
         let time = sending.max(arriving).saturating_sub(self.paused);
         self.delivered as f64
