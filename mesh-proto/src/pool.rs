@@ -10,6 +10,7 @@
 //! |---|---|
 //! | *dial* | an attempt to connect to a proxy. Outside the pool, the word means a request for a stream to a target |
 //! | *lease* | the [tracker](crate::tracker)'s permission for one dial. It then identifies the connection |
+//! | *member* | a proxy in the list of the cluster's proxies, which each proxy sends to its agents |
 //! | *desired* proxy | a live proxy with the highest generation (rollout number) of its group (deployment) |
 //! | *epoch* | the number of one start of a proxy. A later start has a higher one |
 //! | *draining* proxy | one that has announced that it will stop |
@@ -28,27 +29,39 @@
 //!
 //! # Rules
 //!
-//! The tracker decides whether one more connection is wanted. The pool chooses the proxy:
+//! The tracker decides whether one more connection is wanted. The pool chooses the proxy and the time.
 //!
-//! - The first dial uses a configured address. The proxy that answers sends the list of all proxies. From then on dials
-//!   are directed to a desired proxy that is not connected, chosen by rendezvous hashing, so that the agents of a fleet
-//!   spread evenly. While directed dials fail, the pool also continues to dial the configured addresses. Behind a load
-//!   balancer, the configured addresses come before proxies that have failed, and their waits do not grow, as long as
-//!   chance can explain the duplicates.
+//! ## Which proxy to dial
+//!
+//! - The first dial uses a configured address. The proxy that answers sends the list of all proxies.
+//! - Later dials are directed to a desired proxy that is not connected. Rendezvous hashing chooses it, so that the
+//!   agents of a fleet spread evenly. While directed dials fail, the pool also dials the configured addresses.
+//! - An agent that reaches proxies only through a load balancer dials it until it selects a missing proxy. Duplicates
+//!   are normal then: the waits do not grow, and the balancer comes before proxies that have failed. This ends when
+//!   there are more duplicates in a row than a random choice would explain.
+//! - While a desired proxy cannot be reached and connections are missing, stand-ins take its place.
+//! - A [silent](Pool::silent) connection is replaced like a lost one, by another proxy if one is left.
+//! - A lost proxy that the others report as down may only be cut off from them. The pool keeps looking for it.
+//!
+//! ## When to dial
+//!
 //! - A proxy that failed, or an address that led to a connected proxy, cools down without delaying the others. The
 //!   number of concurrent dials is limited. All waits grow exponentially, with full jitter. They are reset when a
 //!   connection has settled, not when it opens, because it may close again at once.
-//! - The connection to a draining proxy is released only after it has been replaced. A connection to a proxy of an old
-//!   generation is released when at least as many proxies of the new generation are connected and settled as old ones
-//!   are connected, at least as many new ones are known as old ones, and enough connections remain. A canary of a new
-//!   generation therefore does not attract the whole fleet.
-//! - While a desired proxy cannot be reached and connections are missing, stand-ins take its place.
-//! - When many agents lose a proxy or learn of a new one at the same time, each waits for a part of the spread: a
-//!   random part after a loss, and a part derived from the agent's name for a new proxy. The bound of the wait after a
-//!   failure is at least twice the spread. While a connection is open, dials to configured addresses are at least one
-//!   spread apart. This limits the rate of new connections at each proxy to the rate that the proxy chose.
-//! - A [silent](Pool::silent) connection is replaced like a lost one, by another proxy if one is left.
-//! - A lost proxy that the others report as down may only be cut off from them. The pool keeps looking for it.
+//! - Many agents may lose a proxy or learn of a new one at the same time. Each then waits for a part of the spread: a
+//!   random part after a loss, and a part derived from the agent's name for a new proxy.
+//! - The spread also keeps new connections to the rate that the proxies chose. The bound of the wait after a failure is
+//!   at least twice the spread. While a connection is open, dials to configured addresses are at least one spread
+//!   apart.
+//!
+//! ## When to release a connection
+//!
+//! - The connection to a draining proxy is released only after it has been replaced.
+//! - One canary of a new generation must not attract the whole fleet. So a connection to an old generation is released
+//!   only if all of these hold:
+//!   1. At least as many new proxies are known as old ones.
+//!   2. At least as many new proxies are connected and settled as old ones are connected.
+//!   3. Enough connections remain.
 //! - Surplus connections are closed one by one, the slowest first, after the view has been stable for a while.
 //! - With [`Pool::set_rebalancing`], connections move to the agent's highest-ranked proxies, and the lowest-ranked
 //!   connection is the surplus one. If the driver reports round trips, near proxies rank first, and the last of two or
@@ -339,8 +352,8 @@ impl Pool {
             self.misses = Some(0);
         }
 
-        // Each of the first three steps uses the result of the one before: the proxies' distances, the proxies that are
-        // worth a move, and the next one to measure. The last step schedules the search for lost proxies.
+        // The order matters: `update_tiers` groups the proxies by distance, `update_moves` uses that to find those that
+        // are worth a move, and `update_probes` then chooses the next one to measure.
         self.update_tiers();
         self.update_moves(now);
         self.update_probes(now);

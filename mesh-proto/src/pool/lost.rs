@@ -25,9 +25,8 @@ const LOST_MAX: usize = 8;
 /// How long a lost proxy is remembered.
 const MEMORY: Duration = Duration::from_hours(24);
 
-/// The wait before a probe is the time since the loss divided by this, but from [`WAIT_MIN`] to [`WAIT_MAX`]. A delay
-/// derived from the agent's name is added, so that a fleet does not probe all at once. It is up to as much again, or up
-/// to the *spread* if that is longer: the time over which the proxies want a fleet's connections to arrive.
+/// The wait before a probe is the time since the loss divided by this, clamped to [`WAIT_MIN`] and [`WAIT_MAX`]. For
+/// example, a proxy that was lost 8 minutes ago is probed after 1 minute.
 const AGE_DIVISOR: u32 = 8;
 const WAIT_MIN: Duration = Duration::from_secs(5);
 const WAIT_MAX: Duration = Duration::from_mins(10);
@@ -101,6 +100,8 @@ impl Pool {
                 lost.search = Search::Unneeded;
             } else if lost.search == Search::Unneeded {
                 let wait = ((now - lost.since) / AGE_DIVISOR).clamp(WAIT_MIN, WAIT_MAX);
+                // Each agent adds its own delay, so that a fleet does not probe all at once. `spread` is the time over
+                // which the proxies want a fleet's connections to arrive.
                 let own_delay = rendezvous::own_delay(&self.agent, wait.max(self.spread));
                 lost.search = Search::Due(now + wait + own_delay);
             }
@@ -120,21 +121,25 @@ impl Pool {
             let is_newer = known.group == lost.group && known.generation > lost.generation;
             known.is_alive() && (*name == lost.name || is_newer)
         });
-        // A proxy that advertises no address can only be found through a load balancer. `search_dials` is above zero
-        // only if the agent has reached all its proxies through configured addresses, and one of those is not a proxy's
-        // own, and so may be a balancer.
-        let has_address = !lost.addresses.is_empty() || self.search_dials() > 0;
+        // A proxy that advertises no address can only be found through a load balancer.
+        let has_address = !lost.addresses.is_empty() || self.depends_on_balancer();
         connections > 0
             && (count == 0 || connections < count)
             && !is_alive_or_replaced
             && has_address
     }
 
+    /// Whether all connections were made through configured addresses, and one of those may be a load balancer because
+    /// no proxy advertises it.
+    fn depends_on_balancer(&self) -> bool {
+        self.search_dials() > 0
+    }
+
     /// Counts the proxies that answer this agent although a peer reports them as down. In a partition, each side
     /// reports the proxies of the other side as down.
     ///
-    /// The pool wants connections only to proxies that are reported as alive. The result is limited to the part of the
-    /// connection count that those leave unused. A count of 0 sets no limit.
+    /// Proxies that are reported as alive come first. For example, if the agent should keep 3 connections and 2 proxies
+    /// are alive, the result is at most 1. A connection count of 0 sets no limit.
     pub(super) fn connected_but_reported_down(&self) -> usize {
         let is_reported_down = |connection: &PooledConnection| {
             let known = self.members.get(&connection.reached.proxy);
@@ -170,7 +175,7 @@ impl Pool {
         // If the agent depends on a load balancer, the probe tries that too, because the advertised addresses may be
         // private.
         let balancer = self.addresses.get(self.next_address);
-        let fallback = balancer.filter(|_| self.search_dials() > 0).cloned();
+        let fallback = balancer.filter(|_| self.depends_on_balancer()).cloned();
         let lost = &mut self.lost[index];
         lost.search = Search::Probing;
         Some(Probe {

@@ -1,4 +1,4 @@
-//! Checks that the config still leads to a proxy.
+//! Checks that the addresses in `agent.proxies` still reach a proxy, so that the agent could connect after a restart.
 //!
 //! An agent keeps its connections through a reload, and follows its proxies to the addresses that they advertise. A
 //! wrong `agent.proxies` would therefore show only at the next start. The agent runs [`run`] beside its pool to find
@@ -9,7 +9,7 @@
 //!
 //! - those proxies have left the cluster, or are down;
 //! - a reload has removed an address or an authority, or has changed the transport settings;
-//! - a connection has needed an address from the past: one of an earlier connection, or of an earlier DNS lookup.
+//! - the agent has connected at a cached address, from an earlier connection or DNS lookup, which a restart would lose.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -50,8 +50,8 @@ pub(super) struct AddressEvidence {
 }
 
 impl AddressEvidence {
-    /// Records that `proxy` has accepted the agent at `remote`. If that is an address from the past, the config may no
-    /// longer work, and all evidence is discarded.
+    /// Records that `proxy` has accepted the agent at `remote`. If that is a cached address, the config may no longer
+    /// work, and all evidence is discarded.
     pub(super) fn connected(&self, proxy: &NodeName, remote: &Remote, context: &PoolContext) {
         let is_configured = context
             .config()
@@ -114,8 +114,9 @@ pub async fn run(context: Arc<PoolContext>, mut config: Arc<AgentSpec>) {
             check = None;
             context.problems.set_described(PROBLEM, None);
         } else if has_connected && (check.is_none() || is_reload || is_failing) {
-            // Evidence that was merely lost may return when its proxy has restarted, so the check waits. After a
-            // reload, or an event while the check fails, the result may differ now, so it starts again at once.
+            // Start the check, or restart it. If the proxies have only left, they may be restarting, so wait for them
+            // first. After a reload, or a new event while the check fails, check at once, because the result may have
+            // changed.
             let grace = if is_reload || is_failing {
                 Duration::ZERO
             } else {

@@ -36,8 +36,10 @@ pub trait PoolOwner: Send + Sync {
         Arc::default()
     }
 
-    /// Returns the validity of the certificate in the owner's files, if a renewed certificate exists only in memory.
-    /// The pool announces that validity, because a restart would use the files.
+    /// Returns the validity of the certificate on disk, if that is older than the one in use.
+    ///
+    /// This happens when a renewed certificate exists only in memory. A restart would load the old one, so the pool
+    /// announces the validity of that.
     fn outdated_files(&self) -> Option<Lifetime> {
         None
     }
@@ -93,8 +95,10 @@ pub struct OwnerChanges {
 }
 
 impl OwnerChanges {
-    /// Waits for a change, and returns whether the proxy must be notified even if the services are the same. The
-    /// notification makes the proxy close the idle connections that it keeps through this agent. Cancel-safe.
+    /// Waits for a change. Cancel-safe.
+    ///
+    /// Returns `true` if the announcement must be sent even if its list of services is unchanged. The proxy then closes
+    /// the idle HTTP connections that it keeps through this agent.
     pub(crate) async fn next(&mut self) -> bool {
         tokio::select! {
             biased;

@@ -58,8 +58,8 @@ pub(crate) struct HealthChecks {
     pub(crate) errors: Mutex<BTreeMap<ServiceName, String>>,
     /// The names in `errors`, as they were last reported to the proxies.
     pub(super) failing: Live<Vec<ServiceName>>,
-    /// The errors of the services that the agent implements itself. They check themselves, and [`run`] copies their
-    /// errors to `errors`.
+    /// The errors of the built-in services, with which an agent signs certificates. They check themselves, and [`run`]
+    /// copies their errors to `errors`.
     built_in: Arc<Live<BTreeMap<ServiceName, String>>>,
     config: Arc<Live<AgentSpec>>,
     network: Arc<dyn Network>,

@@ -75,8 +75,10 @@ impl<'a> EarlyBytes<'a> {
         self
     }
 
-    /// Sets whether the bytes wait for the answer, so that the dial can be repeated if the connection is dead. The
-    /// setting also applies to later attempts.
+    /// Sets whether the bytes are held back until the answer arrives, in this and later attempts.
+    ///
+    /// A dial cannot be repeated once a target may have received client data. So the caller defers the bytes if the
+    /// attempt may get no answer, for example because its connection may be dead.
     pub fn defer(&mut self, is_deferred: bool) {
         self.is_deferred = is_deferred;
     }
@@ -111,6 +113,13 @@ impl<'a> EarlyBytes<'a> {
     }
 
     /// Limits this attempt to the bytes that are buffered now, and returns their number.
+    ///
+    /// A dial for a *resumable* stream, one that survives the loss of its QUIC connection, needs this. If the agent
+    /// agrees to resumption, the stream's data is framed, but the early bytes before it are not. So the request states
+    /// how many early bytes follow, and no more may be sent until the answer arrives.
+    ///
+    /// Bytes that miss the limit are delayed by a round trip. If the buffer is empty, this therefore first waits up to
+    /// `wait` for some.
     ///
     /// A resumable stream carries its bytes in frames, but the early bytes are sent before it is known whether the
     /// agent agrees to that. The request therefore states their number, and no more may follow before the answer. Later

@@ -13,8 +13,9 @@
 //! Of several links to one peer, the *best* one gets new streams, and the others are *superfluous* ([`crate::peers`]
 //! has the ranking). This file closes a superfluous link when it is idle.
 //!
-//! A link belongs to one *start* of each proxy, which is identified by its epoch. The link ends when either proxy has a
-//! later start, or when this proxy is *superseded* by another process of its name (see [`mesh_proto::membership`]).
+//! A *start* is one run of a proxy. Its number is the *epoch*, and a later start has a higher one. A link connects two
+//! particular starts, and ends when either has a successor. If a second process takes the name of a running proxy, the
+//! first one is *superseded*: it leaves the mesh until the later start has ended (see [`mesh_proto::membership`]).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -51,16 +52,20 @@ const END_GRACE: Duration = Duration::from_secs(1);
 /// forgotten it.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The epoch and revision that this proxy must report to the peer as `TakenForDead`. They are those of the peer if it
-/// is considered dead, or those of a later start of its name. The receiving task sets the value, and the sending task
-/// sends it.
+/// The `(epoch, revision)` of the `TakenForDead` frame to send to the peer, if any. The frame has two uses:
+///
+/// - With the peer's own epoch and the revision of its profile, it means "you are listed as dead".
+/// - With a higher epoch and the revision 0, it means "a later start has your name".
+///
+/// The receiving task sets the value, and the sending task sends it.
 pub(super) type DeadReport = Option<(u64, u32)>;
 
 impl Peers {
     /// Registers the connection as a link, and serves it until it ends. Returns why it ended. The caller must then call
     /// [`Self::close`], because the early returns leave the connection open.
     ///
-    /// `dialled` is set if this proxy has dialled the connection, and must therefore replace it.
+    /// `dialled` is `Some` if this proxy has opened the connection. It holds the certificates of the handshake, because
+    /// the dialer must replace the connection after a renewal.
     pub(super) async fn serve_link(
         self: &Arc<Self>,
         hellos: PeerHandshake,
@@ -84,7 +89,7 @@ impl Peers {
 
         // Access rules are compared only within one group (a deployment) and generation (a rollout), because those of
         // other deployments and other rollouts may differ on purpose.
-        let is_compared = reported.lists.compares_access
+        let compares_access = reported.lists.compares_access
             && (&peer.group, peer.generation) == (&sent_profile.group, sent_profile.generation);
 
         let dead = watch::Sender::new(None);
@@ -126,7 +131,7 @@ impl Peers {
             send,
             sent_profile,
             sent_digests,
-            is_compared,
+            compares_access,
             dead_changes,
         ));
         for kind in route_tables::RouteKind::ALL {
@@ -234,12 +239,13 @@ impl Peers {
             links.mark_unchanged();
             let best = self.links.best(&link.name);
             if let Some(later) = best.filter(|best| best.epoch > link.epoch) {
-                // This connection leads to an earlier start of the peer, unless the later one has died without notice.
-                // So report the later start to the peer, and close only if the link to it outlasts the grace period.
-                // Open streams do not delay that. The report of a later start has no revision, hence the 0.
-                let update = (later.epoch, 0);
-                let is_changed = dead.send_if_modified(|dead| dead.replace(update) != Some(update));
-                if is_changed {
+                // A later start of the peer is connected too, so notify this earlier one. The later start may have died
+                // unnoticed, so close this link only if the other one is still there after the grace period. Then close
+                // it even if it has open streams.
+                let report = (later.epoch, 0);
+                let is_new_report =
+                    dead.send_if_modified(|dead| dead.replace(report) != Some(report));
+                if is_new_report {
                     tracing::trace!(target: LOG_TARGET, peer = %link.name, epoch = link.epoch, later_epoch = later.epoch, "a connection to a later start of the peer replaces this one");
                     superfluous_since = Some(Instant::now());
                 } else if superfluous_since

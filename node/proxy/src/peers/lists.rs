@@ -3,12 +3,14 @@
 //! | list | purpose |
 //! |---|---|
 //! | the deny list | the peer compares it with its own, and may enforce its entries |
-//! | the relayed deny entries | those that a source of shared config and a follower pass on: see [`super::adopter`] |
+//! | the relayed deny entries | entries of other proxies, passed on with a shared config: see [`super::adopter`] |
 //! | the summary of the access rules | the peer compares it with its own: see [`super::comparison`] |
 //!
-//! A list can exceed a frame, so it is sent in *parts* of whole lines, and as a whole again after each change. The
-//! hello announces the deny list and the summary with a first part without lines. [`super::updates`] calls
-//! [`ListSender`] for the parts to send, and [`Peers::receive_part`] for each part that arrives.
+//! A list can exceed a frame, so it is split into *parts* of whole lines. After each change, the whole list is sent
+//! again. The hello carries no lines: it only announces that a deny list or a summary will follow.
+//!
+//! [`super::updates`] gets the parts to send from [`ListSender`], and passes each received one to
+//! [`Peers::receive_part`].
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -21,7 +23,7 @@ use super::Peers;
 use super::hello::OwnDigests;
 use crate::directory::peer_links::{PeerDenyList, PeerLink};
 
-/// The size from which a part gets no further line, in bytes.
+/// A part is complete once it has at least this many bytes.
 const PART_BYTES: usize = 32 << 10;
 
 /// The most entries that are kept of one list; more than fit into the file of `tls.deny`.
@@ -45,8 +47,10 @@ pub(super) struct ListSender {
 }
 
 impl ListSender {
-    /// Starts with what the hello implies: if it has announced no deny entries or no report, the peer assumes empty
-    /// ones.
+    /// Creates the sender for a connection whose hello was just sent.
+    ///
+    /// If the hello has announced no deny entries, the peer assumes an empty list, so an empty list counts as sent. The
+    /// same holds for the report about the shared config.
     pub(super) fn after_hello(announced: OwnDigests) -> Self {
         Self {
             deny: (!announced.has_denials()).then(Arc::default),

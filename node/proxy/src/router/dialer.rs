@@ -1,4 +1,4 @@
-//! Dials of an application that embeds the proxy.
+//! Lets an application that embeds the proxy *dial*: open a stream to a target behind an agent.
 //!
 //! The application gets a [`Dialer`] for one agent from its proxy. Each call builds a [`DialRequest`] and passes it to
 //! the router, so it has the same checks, search and log line as the dial of any other client.
@@ -84,9 +84,9 @@ impl Dialer {
             self.deadline,
             self.router.traces.begin(),
         );
-        // The *signer* is the agent that renews certificates. The proxy dials it as `ingress:embedded`, which is also
-        // the default principal here. The application may relay dials of its clients, which the signer would then
-        // mistake for those of a proxy.
+        // The *signer*, the agent that renews certificates, recognizes a proxy by the principal `ingress:embedded`.
+        // That is also the default principal of a `Dialer`. Without this check, a client whose dials the application
+        // relays could pose as a proxy.
         if renewal::is_proxy(&self.principal) && self.router.is_renewal(&request) {
             let why = "only the proxy itself may dial the signer as ingress:embedded; dial on behalf of a user or an agent";
             return Err(request.error(Reason::NotAllowed, why).into_public());
@@ -97,20 +97,20 @@ impl Dialer {
 }
 
 impl Router {
-    /// Completes when a connection that answers leads to `agent`, here or through a peer, or at once if the name is
-    /// that of this cluster.
+    /// Waits until `agent` is reachable: it has a responsive connection to this proxy or to a peer. Completes at once
+    /// if `agent` names this cluster itself, which needs no connection.
     ///
     /// It polls, because each event of the directory would wake the waiters of all agents.
     ///
     /// The embedding application calls this through its proxy, to wait for an agent before it dials.
     pub(crate) async fn wait_for(&self, agent: &AgentRef) {
-        let has_hop = |name| {
+        let is_reachable = |name| {
             let hops = self.hops(&name, SearchScope::Mesh);
             hops.iter().any(|hop| !hop.is_silent(&name))
         };
         while !self
             .resolve(agent)
-            .is_some_and(|destination| destination.name().is_none_or(has_hop))
+            .is_some_and(|destination| destination.name().is_none_or(is_reachable))
         {
             tokio::time::sleep(LOOK_INTERVAL).await;
         }

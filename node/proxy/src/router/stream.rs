@@ -1,4 +1,4 @@
-//! The result of a dial: a stream through the mesh, or a socket of this proxy.
+//! The result of a *dial*, a request to connect to a target: a stream through the mesh, or a socket of this proxy.
 //!
 //! The router returns a [`Stream`], and its caller copies the client's bytes to and from it. Both kinds count their
 //! bytes in a [`StreamMeter`], whose end also writes the dial to the access log. The child modules deal with streams

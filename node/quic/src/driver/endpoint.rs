@@ -55,7 +55,7 @@ pub(super) struct State {
     /// Code and reason with which the endpoint was closed.
     pub(super) closed: Option<(VarInt, Bytes)>,
     /// Whether the endpoint's task has ended, so that no connection can work any more.
-    is_lost: bool,
+    has_driver_ended: bool,
 }
 
 /// Connections by their handles, which are small numbers that are reused.
@@ -125,7 +125,7 @@ impl EndpointInner {
     pub(super) fn fail_all(&self, why: &ConnectionError) {
         let connections = {
             let mut state = self.lock();
-            state.is_lost = true;
+            state.has_driver_ended = true;
             while let Some(incoming) = state.incoming.pop_front() {
                 state.proto.ignore(incoming);
             }
@@ -235,9 +235,10 @@ impl Endpoint {
         socket.local_addr()?;
 
         // MTU discovery works only if packets that are too large are dropped, and not fragmented.
-        let finds_mtu = !socket.may_fragment();
+        let allows_mtu_discovery = !socket.may_fragment();
         let (elsewhere, loopback) = ServerConfigs::split(server);
-        let proto = quinn_proto::Endpoint::new(Arc::new(config), elsewhere, finds_mtu, None);
+        let proto =
+            quinn_proto::Endpoint::new(Arc::new(config), elsewhere, allows_mtu_discovery, None);
         let shared = Arc::new(EndpointInner {
             socket,
             runtime,
@@ -249,7 +250,7 @@ impl Endpoint {
                 connections: Connections::default(),
                 incoming: VecDeque::new(),
                 closed: None,
-                is_lost: false,
+                has_driver_ended: false,
             }),
             incoming: Notify::new(),
             idle: Notify::new(),
@@ -274,7 +275,7 @@ impl Endpoint {
             let incoming = self.shared().incoming.notified();
             {
                 let mut state = self.shared().lock();
-                if state.is_lost {
+                if state.has_driver_ended {
                     return None;
                 }
                 // Attempts that arrived before a close are still returned. If the caller accepts one, it is closed at
@@ -318,7 +319,7 @@ impl Endpoint {
         };
 
         let mut state = shared.lock();
-        if state.is_lost || state.closed.is_some() {
+        if state.has_driver_ended || state.closed.is_some() {
             return Err(ConnectError::EndpointStopping);
         }
         let now = shared.runtime.now();
@@ -429,16 +430,18 @@ impl Incoming {
         };
         let shared = self.endpoint.shared();
         let mut state = shared.lock();
-        if state.is_lost {
+        if state.has_driver_ended {
             state.proto.ignore(*proto);
             return Err(ConnectionError::LocallyClosed);
         }
 
         let mut response = Vec::new();
         let now = shared.runtime.now();
-        // If `config` is `None`, quinn-proto uses its own configuration, the one for other hosts. It does not give that
-        // one back, so a connection with its own limits starts from a copy of the one for loopback, whatever its
-        // address, and replaces the transport settings.
+        // Choose the server configuration:
+        // - A client on loopback gets the one for loopback.
+        // - Any other client gets `None`, for which quinn-proto uses the one for other hosts.
+        // - With `limits`, any client gets a copy with new transport settings. It is a copy of the one for loopback,
+        //   because quinn-proto has no getter for the other one.
         let is_loopback = proto.remote_address().ip().to_canonical().is_loopback();
         let mut config = state
             .loopback

@@ -196,12 +196,12 @@ impl SendStream {
         }
 
         // The continuation of a bulk transfer may use the space for small writes, but does not get their priority.
-        let is_small = is_small && !self.recent.was_bulk() && !self.has_remainder;
+        let has_priority = is_small && !self.recent.was_bulk() && !self.has_remainder;
         let carrier = state.carrier(self.id);
         let written = carrier.clone().and_then(|carrier| {
             let priority = state
                 .schedule
-                .priority(&mut self.run, self.offset, is_small);
+                .priority(&mut self.run, self.offset, has_priority);
             let mut stream = state.proto.send_stream(carrier);
             if let Some(priority) = priority {
                 // This fails only on a closed stream, which the write below reports.
@@ -209,11 +209,11 @@ impl SendStream {
             }
             write(&mut stream)
         });
-        self.has_remainder = !is_small && !matches!(written, Ok((count, _)) if count == bytes);
+        self.has_remainder = !has_priority && !matches!(written, Ok((count, _)) if count == bytes);
 
         match written {
             Ok((bytes, written)) => {
-                state.schedule.written(now, bytes as u64, is_small);
+                state.schedule.written(now, bytes as u64, has_priority);
                 // The peer must acknowledge this data soon, or the path is probed.
                 state.silence.written(now, self.id);
                 if let Some(lanes) = &mut state.lanes {
@@ -222,7 +222,8 @@ impl SendStream {
                 }
 
                 state.writes += 1;
-                // Complete `Connection::sent_traffic`, unless this is the control stream, which idle nodes use too.
+                // Wake the task that awaits `Connection::sent_traffic`. The control stream does not count as traffic,
+                // because idle nodes use it too.
                 if super::silence::carries_traffic(self.id) {
                     state.has_sent_traffic = true;
                     if let Some(watcher) = state.traffic_watcher.take() {
@@ -254,7 +255,7 @@ impl SendStream {
                 Poll::Pending
             }
             Err(quinn_proto::WriteError::Stopped(code)) => {
-                // The code can also announce the length of the peer's own direction. The caller gets only the reason.
+                // Besides the reason, a STOP_SENDING code can hold a stream length (see `tail.rs`). Strip that.
                 Poll::Ready(Err(WriteError::Stopped(reason(code))))
             }
             Err(quinn_proto::WriteError::ClosedStream) => {
@@ -270,8 +271,8 @@ impl SendStream {
             return false;
         }
 
-        // The connection's limit for bulk data also blocks writes, and a lane does not help against that. So raise the
-        // limit, and test with an empty write whether the carrier is still blocked.
+        // A write is blocked either by the stream's window or by the connection's limit for bulk data. A lane helps
+        // only in the first case. To find out which it is, raise the connection's limit and try an empty write.
         state.make_room_for_small_write();
         let probe = state.proto.send_stream(carrier).write(&[]);
         let is_full = probe == Err(quinn_proto::WriteError::Blocked);

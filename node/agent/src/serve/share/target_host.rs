@@ -10,12 +10,12 @@
 //! | `Origin`, `Referer` | `https://shop.test` | `http://app` |
 //! | `Location`, `Content-Location` of a response | `http://app/a` | `https://shop.test/a` |
 //!
-//! Unlike the setting `target_host` of a site, the option also removes the fields with the public host and scheme.
-//! Rails rejects an unknown name in `X-Forwarded-Host` too, and frameworks compare `Origin` with a URL that they build
-//! from those fields.
+//! The option also removes `Forwarded` and the `X-Forwarded-*` fields that reveal the public URL. Rails rejects an
+//! unknown name in `X-Forwarded-Host` too, and frameworks compare `Origin` with a URL that they build from those
+//! fields. A site has a similar setting, `target_host`, which the proxy applies, and which keeps these fields.
 //!
-//! Without the option, the parent module uses [`HostRelay`] only for an HTTPS server. Then only redirects change: the
-//! site cannot map them itself, because it does not know that the server uses that scheme.
+//! Without the option, [`HostRelay`] is used only if the shared server speaks HTTPS, and it rewrites only redirects.
+//! The proxy cannot do that, because it does not know that the server's URLs begin with `https`.
 
 use std::io;
 use std::sync::Arc;
@@ -67,7 +67,8 @@ pub(super) struct ServerOrigin {
 }
 
 impl HostRelay {
-    /// Returns a connection that leads to `socket` through the relay.
+    /// Puts the relay in front of `socket`, the connection to the shared server. Returns an in-memory pipe that the
+    /// caller uses in place of `socket`, together with the future that runs the relay.
     pub(super) fn before(self, socket: Box<dyn Socket>) -> TargetConnection {
         let mut leave = self.agent.pool.leaving.subscribe();
         let leaving = Box::pin(async move {
@@ -93,8 +94,8 @@ impl Handler for HostRelay {
         })
     }
 
-    /// Returns where this connection counts while its client has closed its direction and still waits for a response.
-    /// Such connections are limited, because a server that hangs never ends them.
+    /// Returns the counter of half-closed clients: those that have finished sending and still wait for a response.
+    /// Their number is limited, because a server that hangs never ends their connections.
     fn half_closed_clients(&self) -> Option<(&HalfClosedClients, ApplicationId)> {
         Some((&self.agent.develop.half_closed, ApplicationId::of(SERVICE)))
     }
@@ -168,20 +169,20 @@ impl<'a> HostMapping<'a> {
         let needs_host = !has_url || headers.contains_key(HOST);
         // `Origin` and `Referer` are replaced only if they name one of these origins, so that a request from another
         // website still looks foreign to the server.
-        let mut own = [self.public(); 2];
+        let mut own_origins = [self.public(); 2];
         // A site with `target_host` has already replaced the public origin, so its replacement counts as an own origin
         // too. Otherwise, both entries are the public one.
         if !self.received_host.eq_ignore_ascii_case(&self.public_host) {
-            own[1] = WebOrigin {
+            own_origins[1] = WebOrigin {
                 scheme: "http",
                 host: &self.received_host,
             };
         }
 
         let host = host.as_str();
-        rewrite::host_and_origin(headers, &own, scheme, HeaderValue::from_str(host)?);
+        rewrite::host_and_origin(headers, &own_origins, scheme, HeaderValue::from_str(host)?);
         // The last argument could replace the path of the `Referer`, which stays unchanged here.
-        rewrite::referer(headers, &own, WebOrigin { scheme, host }, &|_| None);
+        rewrite::referer(headers, &own_origins, WebOrigin { scheme, host }, &|_| None);
         if !needs_host {
             headers.remove(HOST);
         }

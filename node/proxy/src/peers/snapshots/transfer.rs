@@ -1,5 +1,8 @@
-//! Sends and fetches a *snapshot*, one version of the config that a *source* shares with its *followers*.
-//! [`crate::peers::snapshots`] has the state, and defines the other terms.
+//! Transfers the shared config between two proxies.
+//!
+//! One proxy, the *source*, shares its config files with its *followers*. A *snapshot* is one version of them. The
+//! source's current snapshot is its *offer*, and the files in force at a follower are its *copy*.
+//! [`crate::peers::snapshots`] has the state.
 //!
 //! A snapshot can be far larger than a frame, so it is not sent on the control stream. It is the answer to a
 //! [read](crate::peers::reads), a query on a stream of its own. Usually a follower fetches from its source
@@ -62,8 +65,9 @@ impl Snapshots {
         }
     }
 
-    /// Returns the snapshot for `peer` as JSON, or `None` if it gets none. A source answers every peer while it admits
-    /// clients, and a follower answers only its source.
+    /// Returns the snapshot as JSON, or `None` if `peer` may not have it.
+    ///
+    /// A follower answers only its source. A source answers every peer, but only while it admits clients.
     fn encoded(&self, peer: &NodeName, wants_keys: bool) -> Option<Bytes> {
         let config = self.settings.config();
         let state = &mut *self.state.lock();
@@ -77,6 +81,7 @@ impl Snapshots {
             serde_json::to_vec(&snapshot).ok().map(Bytes::from)
         };
 
+        // This proxy is a follower, and its source is recovering.
         if config.follow.as_ref() == Some(peer) {
             return encode(state.saved.clone());
         }
@@ -126,9 +131,10 @@ impl Snapshots {
         Ok(json)
     }
 
-    /// Fetches the copy of the follower `peer`, that is, the shared files in force there, and saves it in the state
-    /// directory for `mesh config recover`. Fails if this proxy is no source, or if another follower with changes that
-    /// this source lacks (`ahead`) has a newer copy.
+    /// Fetches the copy of the follower `peer`, and saves it in the state directory for `mesh config recover`.
+    ///
+    /// Fails if this proxy is not a source. Also fails if `peer` is the wrong follower to recover from: `ahead` lists
+    /// the followers with changes that this source lacks, and none of them may have a newer copy than `peer`.
     pub(crate) async fn save_copy_of(&self, peer: &str) -> Result<(), String> {
         let config = self.settings.config();
         let state_dir = config

@@ -29,15 +29,19 @@ const LOG_TARGET: &str = "node::proxy::router";
 /// The longest wait for the answers on other hops. After it the hops are listed again, so that new ones are asked too.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The most other agents of a pattern that are asked.
+/// The most agents that are probed besides the silent one.
 const OTHER_AGENTS_MAX: usize = 3;
 
 impl Router {
     /// Completes when `route` is silent and a new dial of `request` would find a better one.
     ///
-    /// Returns `None` if the same agent has answered. If one of the `others`, the further agents of the site or port,
-    /// has answered instead, returns the error with which the attempt at the silent agent has failed. Never completes
-    /// for a route without a hop.
+    /// `others` selects the agents that may take over, if the site or port has several. The result shows which agent
+    /// has answered:
+    ///
+    /// - `None`: the same agent, on another hop.
+    /// - `Some`: one of `others`. The value is the error to record for the attempt at the silent agent.
+    ///
+    /// Never completes for a route without a hop.
     pub(crate) async fn superseded(
         &self,
         route: &StreamRoute,
@@ -48,11 +52,13 @@ impl Router {
         let Some((hop, agent)) = &route.hop else {
             return pending().await;
         };
-        // A stream is *stranded* while it should look for another hop: normally, while its route is silent. If the
-        // agent reconnects to the peer, the silence ends, and the peer moves flows and resumable streams to the new
-        // connection itself. But it cannot repeat an HTTP request. Such a request therefore stays stranded if the
-        // agent's *revision*, the count of its changes in the directory, has increased.
-        let is_request_at_peer = matches!(hop, NextHop::Peer(_))
+        // A stream is *stranded*, and looks for another hop, while its route is silent.
+        //
+        // An HTTP request through a peer can stay stranded for longer. When the agent reconnects to that peer, the
+        // silence ends, and the peer moves flows and resumable streams to the new connection. But it cannot repeat a
+        // request. So a request also counts as stranded once the agent's entry in the directory has changed, which
+        // increases its `revision`.
+        let is_http_via_peer = matches!(hop, NextHop::Peer(_))
             && request.protocol == IpProtocol::Tcp
             && request.resumption.is_none();
 
@@ -62,7 +68,7 @@ impl Router {
             tracing::trace!(target: LOG_TARGET, trace = %request.trace.id(), %agent, %hop, "the hop of an open stream is silent; probing other hops");
 
             let before = revision();
-            let is_stranded = || route.is_silent() || (is_request_at_peer && revision() != before);
+            let is_stranded = || route.is_silent() || (is_http_via_peer && revision() != before);
             while is_stranded() {
                 // Boxed, so that streams on a working path do not reserve memory for its state.
                 let answering = Box::pin(self.first_to_answer(agent, request, scope, others)).await;

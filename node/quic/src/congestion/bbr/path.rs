@@ -11,8 +11,9 @@
 //! | *jitter* | how much longer than the base packets take without a queue; it is estimated from spreads |
 //! | *queue* | the time by which even the quickest packet of a round exceeds the base |
 //!
-//! The base expires by the clock, and a [`Drain`] then measures it anew. The rate and the jitter expire only while the
-//! path is in use, so that a transfer after a pause begins at the last known rate.
+//! A path can become slower, so the base expires after some seconds. A [`Drain`] then measures it anew: the sender
+//! briefly keeps less data in flight, like ProbeRTT in BBR. The rate and the jitter expire only while the path is in
+//! use, so that a transfer after a pause begins at the last known rate.
 //!
 //! Some rules exist for *bonded lines*: parallel links with different delays, over which the packets of one connection
 //! are distributed.
@@ -57,8 +58,10 @@ pub(super) struct PathModel {
     rates: [f64; RATE_ROUNDS],
     /// The spreads of the last rounds, newest first.
     spreads: [Duration; JITTER_ROUNDS],
-    /// The spread of the last drain if it was large, and otherwise zero. Behind bonded lines, only a packet that
-    /// travels almost alone is as quick as `base`, so busy rounds show too small a spread.
+    /// The spread of the last drain if it was large, and otherwise zero.
+    ///
+    /// This measures the jitter of bonded lines. In a busy round, packets on the fast line wait for those on the slow
+    /// one, so all seem slow and the spread is small. Only a drain shows both delays.
     drained_spread: Duration,
     /// The round-trip time without a queue of this connection, and when it was measured.
     base: Duration,
@@ -77,7 +80,7 @@ pub(super) struct PathModel {
 /// A short time with little data in flight, which empties this connection's queue and measures `base` anew. It
 /// corresponds to ProbeRTT in BBR, and has two steps:
 ///
-/// 1. The window is small until a packet that was sent after `holds_past` is acknowledged. Then it is *released*.
+/// 1. The window is small until a packet that was sent after `hold_until` is acknowledged. Then it is *released*.
 /// 2. The measurement continues until a packet that was sent after the release is acknowledged. The lowest round-trip
 ///    time of the whole drain then becomes the base, even if it is higher than the former base.
 #[derive(Debug, Clone, Copy)]
@@ -86,7 +89,7 @@ struct Drain {
     share: f64,
     began: Instant,
     /// The window stays small until a packet that was sent after this time is acknowledged.
-    holds_past: Instant,
+    hold_until: Instant,
     /// When the window was released, or `None` while it is small.
     released_at: Option<Instant>,
     /// The lowest round-trip time so far, and when it was measured.
@@ -95,7 +98,7 @@ struct Drain {
     slowest: Duration,
     /// The highest round-trip time that was usual before the drain. It caps `slowest`, because only a pause of the
     /// thread or of the link explains a higher one.
-    usual: Duration,
+    usual_rtt_max: Duration,
 }
 
 impl PathModel {
@@ -153,8 +156,8 @@ impl PathModel {
         // round, and behind bonded lines each packet waits for another. So all of a large jitter is tolerated, but only
         // a quarter of a small one.
         let jitter = self.jitter();
-        let jitter = jitter / if jitter > HIGH_JITTER_MIN { 1 } else { 4 };
-        quickest > self.base + NOISE.max(self.base / 64).max(jitter)
+        let tolerated = jitter / if jitter > HIGH_JITTER_MIN { 1 } else { 4 };
+        quickest > self.base + NOISE.max(self.base / 64).max(tolerated)
     }
 
     /// Returns whether the last two rounds have met a queue. With jitter, a single one often seems to.
@@ -163,7 +166,8 @@ impl PathModel {
     }
 
     /// Returns whether the queue has *collapsed* in the last round, and clears that flag. A queue collapses if it has
-    /// lasted for [`LONG_QUEUE_ROUNDS`], and then loses more than half of its length in one round.
+    /// lasted for [`LONG_QUEUE_ROUNDS`], and then loses more than half of its length in one round. This
+    /// suggests that another sender has backed off.
     pub(super) fn take_collapse(&mut self) -> bool {
         std::mem::take(&mut self.has_queue_collapsed)
     }
@@ -219,13 +223,16 @@ impl PathModel {
             drain.slowest = drain.slowest.max(rtt);
         }
 
-        // The first packet that was sent after `holds_past` releases the window, and the first one that was sent after
+        // The first packet that was sent after `hold_until` releases the window, and the first one that was sent after
         // the release ends the drain.
-        if sent > drain.holds_past && sent >= *drain.released_at.get_or_insert(now) {
+        if sent > drain.hold_until && sent >= *drain.released_at.get_or_insert(now) {
             // The base is dated to its measurement. Connections that share a bottleneck see their lowest times
             // together, so their bases expire together, and their next drains overlap.
             (self.base, self.base_at) = drain.quickest;
-            let spread = drain.slowest.min(drain.usual).saturating_sub(self.base);
+            let spread = drain
+                .slowest
+                .min(drain.usual_rtt_max)
+                .saturating_sub(self.base);
             let is_large = spread > self.base.max(HIGH_JITTER_MIN);
             self.drained_spread = if is_large { spread } else { Duration::ZERO };
             self.drain = None;
@@ -261,12 +268,12 @@ impl PathModel {
         self.drain = Some(Drain {
             share,
             began: now,
-            holds_past: now + DRAIN_TIME_MIN + 2 * self.jitter(),
+            hold_until: now + DRAIN_TIME_MIN + 2 * self.jitter(),
             released_at: None,
             quickest: (Duration::MAX, now),
             slowest: Duration::ZERO,
             // The drain removes the queue on purpose. `queue` is cleared, so that this does not count as a collapse.
-            usual: self.base + std::mem::take(&mut self.queue) + self.busy_spread(),
+            usual_rtt_max: self.base + std::mem::take(&mut self.queue) + self.busy_spread(),
         });
     }
 

@@ -24,7 +24,7 @@ pub(crate) struct LaneBudget {
     /// Socket buffers take the first bytes at once, so even a client that never reads would seem fast.
     pub(in crate::driver) ignored_bytes: u64,
     waiting: AtomicUsize,
-    /// From this number on, no further lanes are permitted. Those that were permitted before still arrive.
+    /// No further lanes are permitted while this many wait. Those that were permitted before still arrive.
     waiting_max: usize,
     grew: Notify,
 }
