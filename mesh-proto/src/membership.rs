@@ -21,10 +21,9 @@
 //! | *hello* | the first frame of a peer on a new connection, which carries its profile |
 //!
 //! A profile also carries the proxy's *group*, which names its deployment, and its *generation*, the rollout number of
-//! that deployment. Both come from the config, many proxies share them, and agents move to the highest generation of a
-//! group. Gossip only passes them on. The epoch and the revision, in contrast, belong to a single proxy, which raises
-//! them itself, and they decide which of two reports about that proxy is newer. A restart with the same config raises
-//! the epoch and keeps the generation.
+//! that deployment. Both come from the config, and gossip only passes them on, for agents to move to the highest
+//! generation of a group. Unlike the epoch, the generation stays the same in a restart with the same config, and does
+//! not decide which report is newer.
 //!
 //! # Protocol
 //!
@@ -58,11 +57,13 @@
 //!
 //! # Use
 //!
-//! Call [`poll`](Membership::poll) until it returns `None` after every other call and at
-//! [`next_wake`](Membership::next_wake). Drop a datagram for a proxy without a connection. Most proxies
-//! should be connected to most others: a proxy with few connections is wrongly suspected more often.
-//! A connection belongs to one start of a proxy: after a later start ([`Event::Changed`] with a higher
-//! epoch), notify the peer on the old connection as for [`PeerAdmission::Older`].
+//! The driver must:
+//! - Call [`poll`](Membership::poll) until it returns `None`, after every other call and at
+//!   [`next_wake`](Membership::next_wake).
+//! - Drop a datagram for a proxy to which it has no connection.
+//! - Connect to most other proxies. A proxy with few connections is wrongly suspected more often.
+//! - Handle a restart of a peer ([`Event::Changed`] with a higher epoch). The old connection belongs to the earlier
+//!   start, so notify the peer on it as for [`PeerAdmission::Older`].
 
 mod engine;
 mod outbox;
@@ -98,10 +99,11 @@ pub type Known = KnownMember;
 
 /// How many competing claims a proxy outbids before it yields its name.
 ///
-/// A *claim* is a report of this proxy's name and epoch with a revision or profile that is not its own, which suggests
-/// a clone. The proxy *outbids* it by taking a higher revision. Claims are counted within the time for which dead
-/// members are remembered. The limit is at least this, and up to [`CLAIMS_EXTRA`] more depending on the seed, so that
-/// two clones rarely both yield.
+/// Two clones each receive reports of their own name and epoch with the other's revision or profile. Such a report is a
+/// *claim*. A proxy *outbids* it by taking a higher revision, which would go on forever unless one of them yields.
+///
+/// Claims are counted within [`Settings::remember`]. Each proxy adds a random number below [`CLAIMS_EXTRA`] to this
+/// limit, so that two clones rarely both yield.
 const CLAIMS_MIN: u32 = 8;
 const CLAIMS_EXTRA: usize = 64;
 
@@ -109,8 +111,8 @@ const CLAIMS_EXTRA: usize = 64;
 /// state must exceed the revision that others remember, but no proxy changes this often.
 const REVISION_LEAD_MAX: u32 = 1 << 20;
 
-/// A proxy that may be at fault itself gives a suspect this many times [`Settings::suspicion`]. It stays lenient for
-/// equally long.
+/// After a proxy was frozen or superseded, its view may be wrong, so it is *lenient*: its suspicions last this many
+/// times [`Settings::suspicion`]. The lenient period has the same length.
 const LENIENT_FACTOR: u32 = 3;
 
 /// Why this proxy sends no gossip. This is unrelated to the [silence of a path](crate::silence).
@@ -308,9 +310,12 @@ impl Membership {
 
     /// Handles a peer's report that it considers this proxy dead, at this epoch and revision.
     ///
-    /// A higher epoch supersedes this proxy. With its own epoch, the proxy rejoins with a revision above the reported
-    /// one, unless it has met so many competing revisions that it yields its name. A report of an earlier epoch or
-    /// revision is out of date, and is ignored.
+    /// | the report has | this proxy |
+    /// |---|---|
+    /// | a higher epoch | is superseded |
+    /// | the same epoch, and the same or a higher revision | rejoins with a revision above the reported one |
+    /// | the same epoch and a higher revision, after too many such reports | yields its name to the clone |
+    /// | an earlier epoch or revision | ignores the report, which is out of date |
     pub fn taken_for_dead(&mut self, now: Time, epoch: u64, revision: u32) {
         self.tick(now);
         if self.silence.is_some() || epoch < self.own.epoch {
@@ -325,8 +330,8 @@ impl Membership {
         }
     }
 
-    /// Continues with a higher epoch, in place of a start of the same name that has ended. Does nothing if
-    /// the epoch is not higher, or after [`leave`](Self::leave).
+    /// Rejoins the gossip with a higher `epoch`, after the process that had superseded this proxy has ended. Does
+    /// nothing if the epoch is not higher, or after [`leave`](Self::leave).
     ///
     /// A connection belongs to one epoch, so the caller must reconnect to all peers.
     pub fn resume(&mut self, now: Time, epoch: u64) {
@@ -489,8 +494,8 @@ impl Membership {
 
             self.sync_view();
             for (timer, after) in effects.timers {
-                // A timer for a single member is returned and not stored. foca's request for it is the only sign that
-                // this proxy's own probe has failed.
+                // foca requests a timer for a single member when this proxy's probe of it has failed, and reports that
+                // failure in no other way. `start` returns such a timer instead of storing it.
                 if let Some(timer) = self.timers.start(self.now + after, timer) {
                     self.probe_failed(timer);
                 }

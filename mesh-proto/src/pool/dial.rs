@@ -1,21 +1,24 @@
 //! Chooses the next *dial* of the [pool](super), an attempt to connect to a proxy, and starts the waits after failures.
 //!
-//! Each poll calls [`Pool::poll_dial`], which chooses a destination, and then requests a *lease*, the permission for
-//! one more dial, from the [tracker](crate::tracker). The destinations are tried in this order:
+//! | term | meaning |
+//! |---|---|
+//! | *directed* dial | a dial to one known proxy, at the addresses that it advertises |
+//! | *configured* address | an address from the agent's config. It may be a load balancer, so any proxy may answer |
+//! | *desired* proxy | a live proxy of the newest *generation*, that is, of the latest rollout |
+//! | *stand-in* | a proxy of an older generation, which is dialled while a desired one is unreachable |
+//! | *lease* | the permission for one more dial, from the [tracker](crate::tracker) |
+//! | *in use* | a connection that the pool has not *released*, that is, left open only for its remaining streams |
+//! | *spread* | the time over which the proxies want the dials of all their agents, the *fleet*, to arrive |
 //!
-//! 1. A proxy whose last dial has not failed, at its advertised addresses. This is a *directed* dial. The proxy is a
-//!    *desired* one, of the newest generation, or a *stand-in* of an older generation while a desired one is
-//!    unreachable.
-//! 2. A configured address, which may be a load balancer. It comes first if many proxies are unreachable.
+//! Each poll calls [`Pool::poll_dial`], which chooses a destination, and then requests a lease. The order is:
+//!
+//! 1. A proxy whose last dial has not failed.
+//! 2. A configured address. It comes first if many proxies are unreachable.
 //! 3. A proxy whose last dial has failed, once its wait has ended.
 //!
 //! An agent that reaches proxies only through a load balancer must dial it until it happens to select a missing proxy.
 //! This is a *discovery*. A dial that reaches no additional proxy is a *duplicate*, or *miss*. Misses are expected
 //! during a discovery, so they do not make the waits grow.
-//!
-//! A *generation* is the number of a rollout of the proxies. A connection is *in use* until the pool *releases* it,
-//! that is, gives it up and leaves it open only for its remaining streams. Most waits depend on the *spread*, the time
-//! over which the proxies want the dials of the *fleet*, all their agents, to arrive.
 //!
 //! The *driver*, which does the pool's I/O, may add a configured address to a directed dial ([`Pool::take_fallback`]).
 //! The handlers of failures, in `outcome.rs` and `silent.rs`, start the waits through the functions at the end of this
@@ -33,7 +36,8 @@ use super::cooldown::{DelayBounds, JitterSource};
 use super::member::KnownProxy;
 use super::{Action, DialDestination, Pool, PooledConnection, rendezvous};
 
-/// A discovery ends when its misses in a row are less likely than this, for a load balancer that chooses at random.
+/// A discovery ends when a load balancer that chooses at random would cause so many misses in a row with less than this
+/// probability. For example, with one of two proxies connected, it ends after 14 misses.
 const MISSES_CHANCE_MIN: f64 = 1e-4;
 
 /// The maximum number of misses in a row of one discovery.
@@ -54,8 +58,8 @@ impl Pool {
         }
         let destination = self.choose_destination(now)?;
         let lease = if self.is_dialling_for_move() {
-            // A *move*, the extra dial with which the pool rebalances, holds a lease. It may take long, and must not
-            // delay the replacement of a lost connection.
+            // To rebalance, the pool is making an extra dial, a *move*, which holds a lease. Allow one more lease, so
+            // that a slow move does not delay the replacement of a lost connection.
             self.acquire_one_more(now)?
         } else {
             self.tracker.acquire(now)?
@@ -112,9 +116,8 @@ impl Pool {
             count(self.tracker.claimed_desired()) / count(self.tracker.desired().count().max(1));
         let is_plausible =
             |misses| misses < MISSES_MAX && miss_chance.powi(i32::from(misses)) > MISSES_CHANCE_MIN;
-        // Without a connection, no dial can miss. `misses` is `None` after a failed dial has ended the discovery.
-        // `search_dials` is above zero only if all connections were made through configured addresses, and one of those
-        // may be a load balancer.
+        // Three conditions: a proxy is connected, so that a dial can miss; no failed dial has ended the discovery by
+        // setting `misses` to `None`; and the agent depends on a load balancer (`search_dials() > 0`).
         miss_chance > 0.0 && self.misses.is_some_and(is_plausible) && self.search_dials() > 0
     }
 
@@ -175,15 +178,14 @@ impl Pool {
             })
         };
 
-        // Proxies that have not failed come first. But if as many proxies are unreachable as may be dialled
-        // at a time, the others may be unreachable too, and dialling them all must not delay the configured
-        // addresses.
+        // Proxies that have not failed normally come first. But once `parallel_dials_max` proxies are unreachable, the
+        // others probably are too, so a configured address comes first.
         let unreachable = candidates
             .iter()
             .filter(|(_, known)| known.is_unreachable)
             .count();
-        // A stand-in comes before a desired proxy, because there are stand-ins only while connections are missing and
-        // the desired proxies are in doubt: one of them has failed, or none can be dialled directly.
+        // `stand_ins` is empty unless connections are missing and the desired proxies may be out of reach. If there is
+        // a stand-in, it therefore comes first.
         let untried = || stand_in(false).or_else(|| best(false));
         let failed = || {
             // Behind a load balancer, the advertised addresses are probably private. A dial to one would hold its lease
@@ -349,9 +351,10 @@ impl Pool {
 
     /// Starts the wait for the configured addresses after a failed dial, or after its connection has failed.
     ///
-    /// Both cases limit a fleet to the rate that the proxies chose. An agent that has a connection waits for a whole
-    /// spread, and then for the backoff. An agent without one may draw a short wait, but its bound is at least twice
-    /// the spread.
+    /// The wait keeps the fleet's dials within the rate that the proxies have requested:
+    ///
+    /// - An agent with a connection waits for a whole spread, and then for the random backoff.
+    /// - An agent without one waits only for the random backoff, whose bound is raised to at least twice the spread.
     pub(super) fn configured_failed(&mut self, now: Time, jitter: &mut dyn JitterSource) {
         // A failure ends the discovery, so later duplicates make the waits grow.
         self.misses = None;

@@ -5,7 +5,8 @@
 //! for each zone, and repeats it once a day, or twice more if the result is doubtful. It makes one at a time, and only
 //! while it has all its connections.
 //!
-//! Probes also look for [lost proxies](super::lost). Such a probe never runs beside one that measures.
+//! A probe can also test whether a [lost proxy](super::lost), one that no other proxy reports as alive, still answers.
+//! Only one probe of either kind runs at a time.
 //!
 //! Each poll of the pool calls [`Pool::update_probes`]. The driver then takes a probe from [`Pool::poll_probe`], and
 //! reports its end with [`Pool::probed`].
@@ -17,8 +18,8 @@ use crate::backoff::Backoff;
 use crate::name::NodeName;
 use crate::time::Time;
 
-/// The least bound of an agent's own delay before its first probe. The delay is derived from the agent's name, so that
-/// a fleet does not probe all at once.
+/// An agent delays its first probe by a time between zero and a bound, so that the agents do not all probe at once. The
+/// delay is derived from the agent's name. This is the minimum of the bound.
 const DELAY_BOUND_MIN: Duration = Duration::from_secs(10);
 
 /// The waits after a probe, by the number of failures in a row.
@@ -88,8 +89,8 @@ impl Pool {
         let (proxy, _) = self.probing.next.take()?;
         let addresses = self.members.get(&proxy)?.addresses.clone();
         self.probing.is_running = true;
-        // After a failure, the advertised addresses may be private. The probe then also tries a configured address, if
-        // the agent depends on a load balancer, which is when `search_dials` is above zero.
+        // A failed probe suggests that the advertised addresses are private. If the agent reaches its proxies through a
+        // load balancer (`search_dials() > 0`), the next probe therefore tries a configured address too.
         let fallback = self.addresses.get(self.next_address).cloned();
         let fallback = fallback.filter(|_| self.probing.failures > 0 && self.search_dials() > 0);
         Some(Probe {
@@ -110,8 +111,9 @@ impl Pool {
 
         let mut has_succeeded = false;
         if let Some((reached, round_trips)) = result {
-            // A proxy of an earlier version reports no peers, so its answer covers no zone, and it logs the probe. Such
-            // probes must be rare too, so they count as failures.
+            // A proxy normally reports its round trips to its peers, which is how one probe covers a zone. A proxy of
+            // an earlier version reports none, and also logs the probe. That counts as a failure, so that the backoff
+            // keeps such probes rare.
             has_succeeded = reached == *proxy && !round_trips.peers.is_empty();
             self.record_round_trips(now, &reached, round_trips, false);
         }
@@ -138,29 +140,32 @@ impl Pool {
             known.is_some_and(|known| known.is_alive() && !known.addresses.is_empty())
                 && !self.is_connected(name)
         };
-        let mut missing: Vec<NodeName> = Vec::new();
-        // Distances matter only if the agent has a choice, because it wants fewer connections than there are usable
-        // (*desired*) proxies. A *better* proxy is one that the pool would move a connection to.
+        let mut to_measure: Vec<NodeName> = Vec::new();
+        // Distances matter only if the agent has a choice: it wants fewer connections than there are *desired* proxies,
+        // the live ones of the newest rollout. `is_better` marks the proxies that the pool would move a connection to,
+        // whose distances are urgent.
         if self.rebalances() && want < desired {
             let all = self.distances.missing(now, |name| self.is_better(name));
-            missing.extend(all.filter(can_be_probed).cloned());
+            to_measure.extend(all.filter(can_be_probed).cloned());
         }
 
         let state = &mut self.probing;
-        state.failed.retain(|name| missing.contains(name));
+        state.failed.retain(|name| to_measure.contains(name));
         // Once all have failed, a new round begins.
-        if state.failed.len() == missing.len() {
+        if state.failed.len() == to_measure.len() {
             state.failed.clear();
         }
-        let untried = missing.iter().filter(|name| !state.failed.contains(*name));
+        let untried = to_measure
+            .iter()
+            .filter(|name| !state.failed.contains(*name));
         let Some(proxy) = untried.max_by_key(|name| rendezvous::rank(&self.agent, name)) else {
             *state = Probing::default();
             return;
         };
 
-        // The proxies announce a *spread*, the time in which one proxy can accept the connections of its share of the
-        // agents. But the whole fleet may probe the only proxy of a new zone, so the delay is scaled by the number of
-        // shares.
+        // `spread` is the time over which the proxies want the agents' connections to arrive. It assumes that each
+        // proxy gets only its share of the agents, but all agents may probe the only proxy of a new zone. For example,
+        // with 12 proxies and 2 connections for each agent, that is 6 shares, so the bound is 6 spreads.
         let shares = u32::try_from(desired.div_ceil(want.max(1))).unwrap_or(u32::MAX);
         let bound = self.spread.saturating_mul(shares);
         let bound = bound.min(self.limits.spread_max).max(DELAY_BOUND_MIN);
@@ -168,7 +173,9 @@ impl Pool {
         // waits for the agent's own delay.
         let at = state.due_at().or(state.resume_at);
         let at = at.unwrap_or_else(|| now + rendezvous::own_delay(&self.agent, bound));
-        state.has_unknown = missing.iter().any(|name| self.distances.is_unknown(name));
+        state.has_unknown = to_measure
+            .iter()
+            .any(|name| self.distances.is_unknown(name));
         state.next = Some((proxy.clone(), at));
     }
 }

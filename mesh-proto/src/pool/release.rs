@@ -3,9 +3,15 @@
 //! A released connection is closed after its last stream. The agent must stay reachable, so a working connection is
 //! released only when its replacement is open. [`ReleaseReason`] lists the cases, in the order in which they are tried.
 //!
-//! A connection is *settled* when it has been open for a few seconds. A proxy is *desired* if it is alive and has the
-//! newest generation of its group. A connection *claims* its proxy in the [tracker](crate::tracker) while it counts as
-//! the one connection to that proxy.
+//! | term | meaning |
+//! |---|---|
+//! | *in use* | a connection that is not released |
+//! | *settled* | a connection that has been open for a few seconds |
+//! | *generation* | the rollout number of a *group*, which is one deployment of proxies |
+//! | *desired* | a proxy that is alive and has the newest generation of its group |
+//! | *claim* | the [tracker](crate::tracker)'s record of which connection is the agent's one connection to a proxy |
+//! | *lease* | the tracker's permit for one connection. Its id identifies the connection |
+//! | *move* | one connection more than wanted, which the pool opens to [rebalance](super::rebalance) |
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,8 +32,11 @@ labels! {
         Drained = "drained",
         /// A newer generation has replaced its proxy's.
         OldGeneration = "old_generation",
-        /// There are more connections than wanted, and this is the slowest, or the lowest-ranked one of a pool that
-        /// rebalances. Or it was replaced while it did not answer, and answers again.
+        /// The connection is not needed, in one of two cases:
+        ///
+        /// - There are more connections than wanted, and this is the slowest. A pool that rebalances releases the
+        ///   lowest-ranked one instead.
+        /// - The connection stopped answering and was replaced, and now answers again.
         Surplus = "surplus",
     }
 }
@@ -40,8 +49,8 @@ impl Pool {
         connection.released = true;
 
         if matches!(why, ReleaseReason::Stale | ReleaseReason::Drained) {
-            // The proxy has restarted or is about to stop. A *setback* makes a pool that rebalances wait longer before
-            // it moves a connection to a proxy that does so repeatedly.
+            // The proxy has restarted or is about to stop. Each such *setback* makes the pool wait longer before it
+            // moves a connection to that proxy.
             let reached = connection.reached.clone();
             self.record_setback(now, &reached.proxy, reached.generation);
         }
@@ -50,9 +59,8 @@ impl Pool {
         // the pool dials it again.
         self.tracker.release(lease);
         if why == ReleaseReason::Surplus && !self.has_moved() {
-            // Surplus connections are closed one by one, because the remaining ones may become necessary meanwhile.
-            // This restarts the wait in `find_surplus`. A move has opened just one extra connection, so its release
-            // needs no such wait.
+            // Restart the wait in `find_surplus`, so that surplus connections close one at a time: the remaining ones
+            // may become necessary meanwhile. A move leaves only one surplus connection, and needs no wait.
             self.view_changed = now;
         }
         Some(Action::LetGo { lease, why })
@@ -97,15 +105,16 @@ impl Pool {
             })
     }
 
-    /// Finds a connection to a draining proxy that is no longer needed. Desired proxies can replace it. Proxies of
-    /// older generations can too, [while a desired one cannot be reached](Self::allows_stand_ins).
+    /// Finds a connection to a draining proxy, once the wanted number of other connections have settled. Those must
+    /// lead to desired proxies, unless [these may be out of reach](Self::allows_stand_ins). Proxies of older
+    /// generations, the *stand-ins*, then count too.
     fn find_drained(&self) -> Option<(LeaseId, ReleaseReason)> {
         let (lease, _) = self.in_use().find(|(_, connection)| connection.draining)?;
         let has_stand_ins = || {
             let settled = self.serving().filter(|connection| connection.settled);
             settled.count() >= self.tracker.want().max(1) && self.allows_stand_ins()
         };
-        (self.is_replaced() || has_stand_ins()).then_some((lease, ReleaseReason::Drained))
+        (self.has_enough_desired() || has_stand_ins()).then_some((lease, ReleaseReason::Drained))
     }
 
     /// Finds a connection to a proxy whose generation has been replaced by a newer one.
@@ -140,12 +149,12 @@ impl Pool {
             .in_use()
             .filter(|(_, connection)| desired.contains(connection.reached.proxy.as_str()));
         let surplus = if self.rebalances() || self.has_moved() {
-            // The lowest-ranked proxy has the highest place. All connections must be settled, so that a new one has
-            // shown that it works before an old one is given up.
+            // `ranked` begins with the best proxy, so the largest index is the worst. All connections must be settled,
+            // so that a new one has shown that it works before an old one is given up.
             let ranked = self.desired_by_rank();
-            let place = |proxy: &NodeName| ranked.iter().position(|name| *name == proxy);
+            let index = |proxy: &NodeName| ranked.iter().position(|name| *name == proxy);
             connections
-                .max_by_key(|(_, connection)| place(&connection.reached.proxy))
+                .max_by_key(|(_, connection)| index(&connection.reached.proxy))
                 .filter(|_| self.in_use().all(|(_, connection)| connection.settled))
         } else {
             connections.max_by_key(|(lease, connection)| (connection.rtt, *lease))
@@ -154,7 +163,7 @@ impl Pool {
     }
 
     /// Whether all wanted connections exist without the draining ones: settled, and to desired proxies.
-    fn is_replaced(&self) -> bool {
+    fn has_enough_desired(&self) -> bool {
         let want = self.tracker.want();
         let settled: BTreeSet<&str> = self
             .in_use()
@@ -165,9 +174,10 @@ impl Pool {
         want > 0 && desired.filter(|name| settled.contains(&***name)).count() >= want
     }
 
-    /// Whether enough other connections are settled. This differs from [`has_taken_over`](Self::has_taken_over)
-    /// after a loss during a rollout: one new connection then equals the one old connection left, but two are
-    /// wanted.
+    /// Whether the wanted number of settled connections remains without that of `lease`.
+    ///
+    /// [`has_taken_over`](Self::has_taken_over) does not ensure this. For example, an agent wants two connections, and
+    /// has one old and one new after a loss. The new generation has taken over, but both connections are needed.
     fn is_dispensable(&self, lease: LeaseId) -> bool {
         let others = self.in_use().filter(|(other, connection)| {
             *other != lease && connection.settled && !connection.draining
@@ -175,10 +185,11 @@ impl Pool {
         others.count() >= self.tracker.want()
     }
 
-    /// Whether the newest generation of a group has replaced the older ones: at least as many of its proxies are
-    /// settled as older ones are connected, and at least as many are known. The second condition is for agents
-    /// with few connections: one connection to a canary equals one to the old generation, but the canary
-    /// alone must not serve the whole fleet.
+    /// Whether the `newest` generation of `group` has replaced the older ones. Both of these must hold:
+    ///
+    /// - The agent has at least as many settled connections to new proxies as it has connections to old ones.
+    /// - At least as many new proxies as old ones are alive. Otherwise, agents with few connections could all end up at
+    ///   a single new proxy, such as a canary.
     fn has_taken_over(&self, group: &Group, newest: Generation) -> bool {
         let mut new_settled = 0usize;
         let mut old_connected = 0usize;

@@ -69,8 +69,8 @@ pub struct PoolContext {
     pub connections: ProxyConnections,
     /// What is known about UDP and WebSocket on the path to the proxies.
     pub transports: Arc<Transports>,
-    /// The addresses at which the agent has connected before, for the time in which no configured one answers. Empty
-    /// for a tunnel, whose addresses an operator can change at any time.
+    /// The addresses at which the agent has connected before. It falls back on them while no configured address
+    /// answers. Empty for a tunnel, whose addresses an operator can change at any time.
     pub remembered: Arc<RememberedAddresses>,
     pub network: Arc<dyn Network>,
     pub random: Random,

@@ -130,7 +130,7 @@ impl JoinMonitor {
         let mut missing = Vec::new();
         for member in self.membership.members() {
             let name = &member.profile.name;
-            // A copy has a head only once it is complete.
+            // The *head* is the version of the copy of the peer's routes. It is `None` until the copy is complete.
             let has_routes = self.routes.copy_head(name).is_some();
             knows_a_peer |= has_routes || is_active(member.state);
             if is_active(member.state) && !(has_routes && self.deny_lists.has_compared(name)) {

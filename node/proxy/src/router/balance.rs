@@ -10,8 +10,9 @@
 //! | *standby* | further agents, which serve only when no main agent is healthy |
 //! | *candidates* | the main and standby agents that are connected to any proxy of the cluster |
 //! | *allowed* agents | the main candidates that the client's grants let it use |
-//! | *healthy*, *ready* | in [`Condition::Ready`]: reachable, not leaving, not paused, and passing its health check |
+//! | *healthy*, *ready* | in [`Condition::Ready`]: reachable, not shutting down, not paused, passing health checks |
 //! | *sticky* | the backend sends each client address to the same agent, which keeps the client's session |
+//! | to *leave* an agent | one sticky client avoids that agent, because its target has stopped responding |
 //! | *pause* | the time after a failure during which other agents are preferred for that target |
 //!
 //! - [`candidates`] lists the connected agents of a backend, and chooses one by its condition and load.
@@ -96,8 +97,8 @@ pub(crate) struct Attempts<'a> {
     tried: Vec<NodeName>,
     /// Whether an attempt has failed at a main agent that is still healthy. The standby is then not used.
     has_healthy_main: bool,
-    /// The agent that a sticky client has left, because this request last timed out there.
-    left: Option<NodeName>,
+    /// The agent at which this request of a sticky client has last timed out.
+    timed_out_at: Option<NodeName>,
     /// The agent whose target has dropped this request, and when.
     dropped_by: Option<(NodeName, Instant)>,
     /// The error of the last attempt, and whether another agent may be tried after it.
@@ -137,7 +138,7 @@ impl Router {
             time_max,
             tried: Vec::new(),
             has_healthy_main: false,
-            left: None,
+            timed_out_at: None,
             dropped_by: None,
             failure: None,
         }
@@ -242,8 +243,8 @@ impl<'a> Attempts<'a> {
     /// Sets the site for which the streams of all attempts count. Each site may use only a share of a connection's
     /// streams.
     ///
-    /// Each target has a share too. The code that opens the stream computes the id of that share anew, because the id
-    /// includes the agent, and `application` was built before a pattern selected one.
+    /// Each target has a share too, whose id includes the agent. `application` was built before an agent was chosen, so
+    /// the code that opens the stream computes that id again.
     pub(crate) fn with_application(mut self, application: Application) -> Self {
         self.application = Some(application);
         self
@@ -341,8 +342,8 @@ impl<'a> Attempts<'a> {
             return main;
         }
 
-        // An attempt with alternatives gets half of the time left, so less than a third remains after two timeouts.
-        // Further main agents would then leave too little time for any agent, so the standby gets its turn.
+        // Each attempt may use half of the time left, so two timeouts leave only a quarter. Below a third, stop
+        // preferring the main agents, so that the standby still has time for its attempt.
         let has_time = self.time_left > self.time_max / 3;
         let condition = main
             .filter(|_| has_time)
@@ -353,8 +354,8 @@ impl<'a> Attempts<'a> {
         {
             return main;
         }
-        // A smaller condition is a better one. Without a `condition`, no main agent or no time is left, and any standby
-        // is taken.
+        // Take the standby if its condition is better, which means smaller. `condition` is `None` if no main agent or
+        // no time is left, and any standby is then taken.
         self.choose_among(&candidates.standby, "standby of ", target)
             .filter(|agent| condition.is_none_or(|main| router.condition(agent, target) < main))
             .or(main)
@@ -374,10 +375,11 @@ impl<'a> Attempts<'a> {
         if let Some(client) = self.sticky {
             let left = router.stalls.avoided(client, self.site());
             let is_ready = |agent| router.condition(agent, target) == Condition::Ready;
-            // `left` has the agents that this client has left because they did not respond, the latest first. Avoid
-            // them all if a ready agent remains. Otherwise allow them again one by one, from the latest, until one
-            // remains. The latest may only have had one slow request, which must not send the client back to an agent
-            // that froze earlier.
+            // `left` lists the agents that this client has left, the latest first. Avoid as many as possible while a
+            // ready agent remains: for `[c, b, a]`, try to avoid all three, then `[b, a]`, then `[a]`.
+            //
+            // The latest is allowed again first, because it may only have had one slow request. That must not send the
+            // client back to an agent that froze earlier.
             let avoided = (0..left.len())
                 .map(|skipped| &left[skipped..])
                 .find(|avoided| {
@@ -451,8 +453,8 @@ impl<'a> Attempts<'a> {
             self.note_healthy_main(&request);
         }
 
-        // `bad_target` normally ends the attempts. With a standby, it may only mean that this agent lacks the service,
-        // which for an agent at a peer is not known before its refusal.
+        // `bad_target` normally ends the attempts. But with a standby, continue: this agent may simply lack the
+        // service. If the agent is connected to a peer, its refusal is the first sign of that.
         let may_lack_service =
             self.choice.standby.is_some() && matches!(&self.backend.target, Target::Service(_));
         let may_continue = request.has_alternatives
@@ -464,8 +466,9 @@ impl<'a> Attempts<'a> {
 
     /// Reports that the target has closed a new connection without a response.
     ///
-    /// That pauses the agent at once, unless the backend is sticky or has a standby. There, one request that the target
-    /// drops on purpose could move all clients, so it only counts as [unanswered](Self::unanswered).
+    /// That pauses the agent at once, unless the backend is sticky or has a standby. In such a backend a pause moves
+    /// all clients, and a target may drop a single request on purpose. The request therefore only counts as
+    /// [unanswered](Self::unanswered).
     ///
     /// [`Self::next`] then returns the agent for a repetition, if there is one. A sticky client moves only if that
     /// agent [responds](Self::responded).
@@ -498,9 +501,10 @@ impl<'a> Attempts<'a> {
         if let (Some(client), Some(load)) = (self.sticky, &attempt.load) {
             let stalls = &self.router.stalls;
             let site = self.site();
-            // A request that is slow at two agents shows no fault of the first. The client still avoids the second,
-            // so that its next repetition reaches a third.
-            if let Some(first) = self.left.replace(load.agent().clone()) {
+            // If this request has timed out at another agent before, the request itself is probably slow, so the client
+            // may use that agent again. It still leaves the current one, so that the next repetition reaches a third
+            // agent.
+            if let Some(first) = self.timed_out_at.replace(load.agent().clone()) {
                 stalls.come_back(client, &first, site);
             }
             // The client stays if the target has responded to another request meanwhile. Only the second half of the

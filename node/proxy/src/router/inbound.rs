@@ -1,13 +1,17 @@
 //! Streams that users, agents and other proxies open to this proxy: their request and the answer.
 //!
 //! Each such QUIC stream begins with one frame, the request, and gets one [`Answer`]. The code that serves the
-//! connection passes the stream to [`Router::accept`], and decides by the request what to do with the
-//! [`InboundStream`]. For a dial, [`InboundStream::dial`] does the rest: it dials through the router, answers, and
-//! forwards bytes or UDP packets until the end.
+//! connection passes the stream to [`Router::accept`], which returns the request and an [`InboundStream`] to answer it.
 //!
-//! A dial can also be a request to *resume*: to give a new path to a resumable stream that has lost its old one.
+//! The usual request is a *dial*, which asks for a path to a target behind an agent. [`InboundStream::dial`] finds the
+//! path through the router, answers, and forwards data until the end. A dial requests one of three things:
 //!
-//! - [`notice`] notifies the agent when this proxy refuses such a request.
+//! - a new TCP stream;
+//! - a *flow*, which carries UDP packets;
+//! - to *resume* a stream, that is, to give a new path to a resumable stream that has lost its old one.
+//!
+//! When a proxy refuses a request to resume, it sends the agent a [`notice`], so that the agent stops waiting for the
+//! client. A *peer* is another proxy of this cluster.
 
 pub(super) mod notice;
 
@@ -52,10 +56,10 @@ pub(crate) struct InboundStream<'a> {
     meter: Arc<StreamMeter>,
     /// The client that opened it, for the log.
     who: String,
-    /// What the dial requests, if the request is one.
+    /// Which of the three kinds of dial the request is. It has no meaning for other requests.
     pub(crate) kind: DialKind,
-    /// The sender is a proxy of another cluster. Its dials can have [`SearchScope::Here`] like those of a peer, so the
-    /// scope alone does not show whether the sender is a peer. The caller sets this before [`Self::dial`].
+    /// Whether the sender is a proxy of another cluster, and not a peer. Both can dial with [`SearchScope::Here`], so
+    /// the scope does not distinguish them. The caller sets this before [`Self::dial`].
     pub(crate) is_from_other_cluster: bool,
 }
 
@@ -169,8 +173,10 @@ impl InboundStream<'_> {
         }
     }
 
-    /// Passes on towards the agent the notice that another proxy has refused a request to resume. Only a peer that acts
-    /// for a principal of this cluster learns whether the notice has arrived. Any other sender gets `no_agent` at once.
+    /// Forwards the notice that another proxy has refused a request to resume, and answers its sender.
+    ///
+    /// The answer is always a refusal, because a notice opens no stream. For a peer that acts for a principal of this
+    /// cluster, its reason shows whether the notice has arrived. Any other sender gets `no_agent` at once.
     async fn pass_notice(
         self,
         refused: Resume,
@@ -234,7 +240,8 @@ impl InboundStream<'_> {
         let deadline =
             Duration::from_millis(dial.deadline_ms).min(router.settings.config().dial_deadline);
         let is_cluster = matches!(actor.principal, Principal::Cluster(_));
-        // The kind of sender decides which extensions of its frame are believed.
+        // Extensions are the optional fields of a dial, such as the address of the original client. The kind of sender
+        // decides which of them are trusted.
         let sender = match scope {
             SearchScope::Here if !is_from_other_cluster => Neighbour::Peer,
             SearchScope::Here => Neighbour::Cluster,
@@ -277,8 +284,8 @@ impl InboundStream<'_> {
         };
         match dialled {
             Ok(tunnel) => {
-                // Of the agent's answer, only the part about resuming is passed on, and no extension that this version
-                // does not know.
+                // Build a new answer, and copy only the agent's reply about resuming into it. Extensions that this
+                // version does not know are therefore not passed on.
                 let (mut opened, is_resumable) = match request
                     .resumption
                     .as_ref()
@@ -301,9 +308,10 @@ impl InboundStream<'_> {
                 let client = TunnelStream::of(send, recv);
                 let route = is_resumable.then(|| router.route_of(&request, &tunnel));
                 let revoked = pin!(router.stream_revoked(&request, &tunnel));
-                // Forwarding ends early if a reload revokes the permission. A resumable stream also ends when its path
-                // is silent and a better one exists, and a plain one when its visitor must make room for another
-                // address.
+                // Any stream ends early if a reload revokes its permission (`revoked`). In addition:
+                // - A resumable stream leaves this path if it stops answering and a better one exists (`superseded`).
+                // - The stream of a site's visitor ends if it must make room for a visitor at another address
+                //   (`displaced`).
                 let forwarded = match (tunnel, route) {
                     (Stream::Tunnel(tunnel), Some(route)) => {
                         let superseded =
@@ -330,7 +338,8 @@ impl InboundStream<'_> {
             Err(error) => {
                 let mut refused = router.refusal_of(&error);
                 if request.resume().is_some() {
-                    // Shows that this proxy knows the request, so that `unsupported` is about a later node.
+                    // Mark that this proxy supports resuming. If the reason is `unsupported`, the client then knows
+                    // that it comes from a node further along the path.
                     refused = refused.understood();
                 }
                 refuse(&mut send, &mut recv, refused).await;
@@ -391,8 +400,11 @@ impl Router {
                 TunnelRecv::new(recv, meter, &self.budget),
             ));
 
-            // The flow ends if a reload revokes it, if its path is silent and a better one exists, or if it would delay
-            // the restart of the only proxy (`cut_flows`). During a drain, it also ends when it is quiet.
+            // The flow ends early in these cases:
+            // - A reload revokes its permission (`revoked`).
+            // - Its path stops answering, and a better one exists (`superseded`).
+            // - This is the only proxy, and the flow would delay its restart (`cut_flows`).
+            // - The proxy drains, and the flow is quiet (`leaving`).
             let leaving = pin!(self.lifecycle.wait_for(|phase| phase == Phase::Draining));
             let route = target.route;
             let revoked = self.flow_revoked(request, target.direct, || Ok(()));

@@ -96,6 +96,7 @@ fn describe(request: &RequestHead<'_>) -> String {
     text.chars().take(REQUEST_CHARS_MAX).collect()
 }
 
+/// Sends the event for one request, or drops it if the channel is full. `status` is `None` if there was no response.
 fn report(
     events: &mpsc::Sender<ShareEvent>,
     request: String,

@@ -123,8 +123,10 @@ impl WebSocketPort {
         }))
     }
 
-    /// Warns if a reload has given the port to an ingress, and no ingress accepts the WebSockets of nodes in place of
-    /// the closed listener (`accepts_nodes`). Call it after each replacement of the ingresses.
+    /// Warns if a reload has given the port to an ingress, so that nodes can no longer connect by WebSocket. Call it
+    /// after each replacement of the ingresses.
+    ///
+    /// `accepts_nodes` is whether any ingress accepts the WebSockets of nodes. There is no warning in that case.
     pub(crate) fn ingresses_replaced(&self, accepts_nodes: bool) {
         if std::mem::take(&mut self.state().is_displaced) && !accepts_nodes {
             self.warn_unbound(&io::ErrorKind::AddrInUse.into());

@@ -24,7 +24,7 @@ pub(super) struct SilenceReporter<'a> {
     /// The agents that may have become silent.
     suspects: broadcast::Receiver<AgentName>,
     /// The agents that the peer currently considers silent.
-    listed: BTreeSet<AgentName>,
+    reported: BTreeSet<AgentName>,
     check_at: Instant,
 }
 
@@ -33,7 +33,7 @@ impl<'a> SilenceReporter<'a> {
         Self {
             directory,
             suspects: directory.changes.subscribe_silent(),
-            listed: BTreeSet::new(),
+            reported: BTreeSet::new(),
             check_at: Instant::now(),
         }
     }
@@ -56,14 +56,16 @@ impl<'a> SilenceReporter<'a> {
         while changes.is_empty() {
             tokio::select! {
                 biased;
-                () = tokio::time::sleep_until(self.check_at), if !self.listed.is_empty() => {
+                () = tokio::time::sleep_until(self.check_at), if !self.reported.is_empty() => {
                     self.check_at = Instant::now() + CHECK_INTERVAL;
-                    let ended = self.listed.extract_if(.., |agent| !connections.is_silent(agent));
+                    let ended = self.reported.extract_if(.., |agent| !connections.is_silent(agent));
                     changes.extend(ended.map(|agent| PeerUpdate::Silence { agent, is_silent: false }));
                 }
                 suspect = self.suspects.recv() => {
                     let suspects = suspect.map_or_else(|_| self.after_lag(), |agent| vec![agent]);
-                    let is_new = |agent: &AgentName| connections.is_silent(agent) && self.listed.insert(agent.clone());
+                    let is_new = |agent: &AgentName| {
+                        connections.is_silent(agent) && self.reported.insert(agent.clone())
+                    };
                     changes.extend(suspects.into_iter().filter(is_new).map(|agent| PeerUpdate::Silence { agent, is_silent: true }));
                 }
             }

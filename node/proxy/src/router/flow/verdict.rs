@@ -13,7 +13,7 @@ use bytes::Bytes;
 use mesh_link::flow::{FlowEnd, FlowError};
 use tokio::time::{Sleep, sleep};
 
-/// The time within which the refusal of a closed port arrives.
+/// How long to wait for a packet or for the report of a closed port, before the verdict is [`FlowVerdict::Silent`].
 const REFUSAL_TIME_MAX: Duration = Duration::from_secs(3);
 
 /// What a flow has shown about its target.

@@ -1,9 +1,10 @@
 //! Checks after a reload that open streams and flows are still allowed.
 //!
-//! A dial is authorized once, but its stream can outlive the permission. The checks here repeat those of the dial: the
-//! deny list, trust, grants and this proxy's own allow lists. The authorizer of an embedding application is not called,
-//! because a reload does not change it. A UDP flow that fails them always ends, and a stream only with
-//! `proxy.end_revoked`.
+//! A *dial*, the request for a stream or UDP flow, is authorized once, but the stream can outlive the permission. This
+//! module repeats the checks of the dial: the deny list, trust, grants and this proxy's own allow lists. If one fails,
+//! a flow always ends, and a stream ends only if `proxy.end_revoked` is set.
+//!
+//! The authorizer of an embedding application is not called again, because a reload does not change it.
 //!
 //! | what is open | checked by |
 //! |---|---|
@@ -15,9 +16,9 @@
 //! has admitted the dial. [`Router::check_direct`] checks a target of this proxy against its allow list.
 //! [`Router::check_open`] does both.
 //!
-//! A *site* is a host name that an ingress serves, and a *port* is a TCP or UDP port that it forwards. The *backend* of
-//! either is a target and the agents that lead to it: the *main* agents, given as one name or as a pattern, and
-//! optionally *standby* agents.
+//! An *ingress* is a listener for clients without a certificate of the mesh. It serves *sites*, which are host names,
+//! or forwards TCP or UDP *ports*. The *backend* of either is a target and the agents that lead to it: the *main*
+//! agents, given as one name or as a pattern, and optionally *standby* agents.
 
 use std::net::SocketAddr;
 
@@ -61,8 +62,9 @@ impl Router {
 
     /// Like [`Self::check_open`], for the client of an ingress.
     ///
-    /// If the reload has *moved* the site or port to another agent or target, the right to dial the new destination is
-    /// enough. A narrow grant moves together with its site, and that should not end the open connections.
+    /// The stream stays open if the client may dial either its old destination, or the one that the site or port has
+    /// now. For example, a reload *moves* a site from the agent `a` to `b`, and changes its grant from `a` to `b` too.
+    /// The open connections through `a` then continue.
     pub(crate) fn check_readmitted(
         &self,
         mut request: DialRequest,
@@ -75,14 +77,13 @@ impl Router {
         }
         request.principal = client.actor.principal;
         request.attributes = client.actor.attributes;
-        let checked = self.check_open(&request, direct_peer);
-        let Some(backend) = client.backend.filter(|_| checked.is_err()) else {
-            return checked;
+        let old_result = self.check_open(&request, direct_peer);
+        let Some(backend) = client.backend.filter(|_| old_result.is_err()) else {
+            return old_result;
         };
 
-        // The old destination is no longer allowed. If the site or port has moved, `agent` becomes an agent of its new
-        // backend. One is enough, because a new connection would need only one. `choice` has the main and the standby
-        // agents of that backend.
+        // The old destination is no longer allowed, so check the new one. Any one agent of the new backend will do,
+        // because a new connection would need only one. `agent` is `None` if there is nothing new to check.
         let choice = backend.choice();
         let agent = if choice.includes(&request.agent, self.cluster()) {
             // The backend still has the stream's agent, so it has moved only if its target is another one.
@@ -98,7 +99,7 @@ impl Router {
             let rights = policy.of(&request.principal, &request.attributes);
             let may_dial =
                 rights.may_dial_among(Some(pattern), request.protocol, Some(&backend.target));
-            return if may_dial { Ok(()) } else { checked };
+            return if may_dial { Ok(()) } else { old_result };
         } else if let AgentSelector::One(agent) = choice.agents {
             // The backend names one other agent, which need not be connected.
             Some(agent.clone())
@@ -109,7 +110,7 @@ impl Router {
             candidates.allowed.first().cloned().map(Into::into)
         };
         let Some(agent) = agent else {
-            return checked;
+            return old_result;
         };
 
         request.agent = agent;
@@ -117,8 +118,10 @@ impl Router {
         self.check_open(&request, None)
     }
 
-    /// Checks that the target of an open stream is no alias. If its agent is not connected here, only the agent can
-    /// decide that, so a stream that was dialled without this check must be dialled again.
+    /// Checks that the target of an open stream is not an alias (see [`Readmission::aliases`]).
+    ///
+    /// This proxy knows only the aliases of agents that are connected to it. For any other agent, the stream passes
+    /// only if its dial forbade aliases, because the agent has then checked the target.
     fn check_alias(&self, request: &DialRequest) -> Result<(), String> {
         let target = request.protocol.to(&request.target);
         // `known` is `None` if this proxy cannot know the aliases: the agent is at a peer or in another cluster.
@@ -132,7 +135,6 @@ impl Router {
                 Some(service) => format!("is an alias of {}", service.name),
                 None => return Ok(()),
             },
-            // The dial itself forbade aliases, so the agent has checked the target.
             None if request.extensions.aliases == AliasRule::Forbid => return Ok(()),
             None => "may be an alias of a service".to_owned(),
         };
@@ -160,9 +162,9 @@ impl Router {
         })
     }
 
-    /// Whether the peer that has forwarded the dial checks the stream instead of this proxy. Only the peer with the
-    /// ingress knows whether a site or port has moved together with its grant. A principal that may not dial at all any
-    /// more is still checked here.
+    /// Whether this proxy skips the check, because the stream belongs to the client of an ingress at a peer. That peer
+    /// checks it, because only it knows whether the site or port has moved. The check is not skipped if the principal
+    /// has lost the right to dial altogether.
     ///
     /// `Ingress` is the principal of an anonymous client of an ingress, and `Token` that of one with a token.
     fn is_left_to_peer(&self, request: &DialRequest) -> bool {

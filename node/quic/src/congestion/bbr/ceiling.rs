@@ -1,9 +1,9 @@
 //! The *ceiling*: an upper limit for BBR's window on a path whose queue overflows.
 //!
-//! A sender that follows only its own measured rate keeps any share of a link that it has once had, at the cost of
-//! other senders. So the ceiling falls and rises much as the window of CUBIC does (RFC 9438), which most other senders
-//! use. It falls a little further than CUBIC's window, because the kernel's TCP sends larger bursts, and so loses
-//! packets more often.
+//! BBR by itself sends at the rate that it has measured, so it keeps any share of a link that it has once had, at the
+//! cost of other senders. To be fair to them, the ceiling falls and rises much as the window of CUBIC does (RFC 9438),
+//! which most of them use. It falls a little further than CUBIC's window, because the kernel's TCP sends larger bursts,
+//! and so loses packets more often.
 //!
 //! [`Bbr`](super::Bbr) decides whether a [round](super::round) (about one round trip) shows an overflow, and updates
 //! the ceiling at the end of that round.
@@ -19,7 +19,8 @@ const CUBIC_PACKETS: f64 = 0.4;
 /// The least growth in a round, in packets.
 const ROUND_PACKETS: f64 = 0.3;
 
-/// A path is *lossy* if it has a random loss, that is, one without a queue, more often than once in this many rounds.
+/// A loss is *random* if it occurs while there is no queue. A path is *lossy* if that happens more often than once in
+/// this many rounds.
 const LOSSY_ROUNDS: u8 = 12;
 
 /// Bounds the number of rounds for which a path stays lossy after its last random loss.
@@ -40,7 +41,8 @@ impl Overflow {
     const fn window_cut(self) -> f64 {
         match self {
             Self::OwnLoss => WINDOW_CUT,
-            // A whole cut would leave too little beside the kernel's TCP, whose bursts often overflow a queue.
+            // The bursts of the kernel's TCP often overflow a queue. With a whole cut each time, this sender would get
+            // too small a share of the link.
             Self::OtherYielded => WINDOW_CUT / 2.0,
         }
     }
@@ -55,12 +57,12 @@ impl Overflow {
 pub(super) struct Ceiling {
     /// The current limit.
     bytes: f64,
-    /// The curve begins at `lowered_at`, and rises by `rise` to a `plateau`. After that, it rises ever faster.
+    /// At `lowered_at`, the curve is `rise` below `plateau`. It flattens out at `plateau`, and then rises ever faster.
     lowered_at: Instant,
     rise: f64,
     plateau: f64,
     /// A score of recent random losses: each round with one adds [`LOSSY_ROUNDS`], and every round subtracts one.
-    lossy_rounds: u8,
+    loss_score: u8,
 }
 
 impl Ceiling {
@@ -71,7 +73,7 @@ impl Ceiling {
             lowered_at: now,
             rise: 0.0,
             plateau: 0.0,
-            lossy_rounds: 0,
+            loss_score: 0,
         }
     }
 
@@ -81,7 +83,7 @@ impl Ceiling {
 
     /// Returns whether random losses are frequent, see [`LOSSY_ROUNDS`].
     pub(super) const fn is_lossy(&self) -> bool {
-        self.lossy_rounds > LOSSY_ROUNDS
+        self.loss_score > LOSSY_ROUNDS
     }
 
     /// Records a round in which `window` has overflowed the queue.
@@ -92,7 +94,7 @@ impl Ceiling {
             lowered_at: now,
             rise: cut / 2.0,
             plateau: window - cut / 2.0,
-            lossy_rounds: self.lossy_rounds.saturating_sub(1),
+            loss_score: self.loss_score.saturating_sub(1),
         };
     }
 
@@ -108,10 +110,10 @@ impl Ceiling {
         self.bytes = curve.max(self.bytes + ROUND_PACKETS * mtu);
 
         if has_random_loss {
-            self.lossy_rounds = LOSSY_ROUNDS_MAX.min(self.lossy_rounds + LOSSY_ROUNDS);
+            self.loss_score = LOSSY_ROUNDS_MAX.min(self.loss_score + LOSSY_ROUNDS);
         }
-        self.lossy_rounds = self.lossy_rounds.saturating_sub(1);
-        debug_assert!(self.lossy_rounds < LOSSY_ROUNDS_MAX);
+        self.loss_score = self.loss_score.saturating_sub(1);
+        debug_assert!(self.loss_score < LOSSY_ROUNDS_MAX);
     }
 
     /// Raises the ceiling to at least `bytes`, without changing the curve.

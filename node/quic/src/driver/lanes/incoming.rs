@@ -92,7 +92,8 @@ impl IncomingLanes {
         lanes.map(|_| reader.budget.add()).collect()
     }
 
-    /// Lets the sender of `stream` be `lanes` ahead of its reader, which is at `offset`.
+    /// Permits the sender of `stream` to open `lanes` more lanes than the reader has reached. `offset` is the reader's
+    /// position in the stream, which only the first permit needs.
     ///
     /// Returns whether that sent a permit. None is sent if a recent one already allows as much, or if the peer has no
     /// room for the unidirectional stream that carries it.
