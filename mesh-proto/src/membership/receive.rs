@@ -4,9 +4,12 @@
 //! of members. So each datagram is checked here first, and then passed to foca in parts: the sender, the updates about
 //! other members, and at last the message itself, such as a ping.
 //!
-//! An identity consists of a name, an *epoch*, which numbers the starts of a proxy, and a *revision*, which numbers the
-//! profiles of one start. Reports of this proxy's name with another identity are handled here and never reach foca,
-//! because they can show that a second process uses the name.
+//! The *view* is this proxy's list of the other members. Each member describes itself in a *profile*, and has an
+//! *identity* of three parts: its name, an *epoch* that rises with each start, and a *revision* that rises with each
+//! new profile of that start.
+//!
+//! An update that has this proxy's name but another identity can show that a second process uses the name. It is
+//! handled here and never reaches foca.
 
 use std::collections::BTreeSet;
 
@@ -75,8 +78,8 @@ pub enum GossipError {
 }
 
 impl Membership {
-    /// Handles a datagram from the proxy whose certificate has the name `from`. A proxy that has left or is superseded
-    /// checks the datagram, and then ignores it.
+    /// Handles a datagram from the proxy whose certificate has the name `from`. If this proxy has left the mesh, or
+    /// another process has taken over its name, it only checks the datagram.
     ///
     /// # Errors
     /// Returns an error if the datagram is rejected. The view is then unchanged.
@@ -96,6 +99,7 @@ impl Membership {
             return Ok(());
         };
         self.check(from, &gossip.message)?;
+        // `silence` is set while this proxy takes no part in the gossip.
         if self.silence.is_some() {
             return Ok(());
         }
@@ -200,9 +204,11 @@ impl Membership {
         accepted
     }
 
-    /// Readdresses a packet for an earlier revision of this proxy to the current one, because foca would drop it. Its
-    /// sender has not yet received the change. `TurnUndead`, the report that the receiver is dead, keeps its address,
-    /// so that foca ignores the death of an earlier revision.
+    /// Readdresses a message for an earlier revision of this proxy to the current one. Its sender does not know the
+    /// current revision yet, and foca would drop the message.
+    ///
+    /// The exception is `TurnUndead`, which means "you are dead". It keeps its address, because foca should ignore the
+    /// death of an earlier revision.
     fn redirect_to_current(&self, message: &mut GossipMessage) {
         let own = self.own.id();
         if message.kind != GossipKind::TurnUndead && message.to < own {
@@ -216,7 +222,7 @@ impl Membership {
     /// | reported identity | reaction |
     /// |---|---|
     /// | a higher epoch | stop sending, because a later start has the name |
-    /// | a higher revision, or the own one with another profile | take a revision above it, or yield the name |
+    /// | a higher revision, or this one with another profile | raise the revision, or stop sending if that recurs |
     /// | the own identity and profile | pass it to foca, which refutes a suspicion |
     /// | an earlier identity | send the current profile to the sender |
     fn handle_own_updates(
@@ -267,8 +273,11 @@ impl Membership {
         self.silence.is_none().then_some(for_foca)
     }
 
-    /// Counts a competing claim: a report of this proxy's name and epoch with a revision or profile that is not its
-    /// own. Returns whether there were too many, so that a clone must be running, and this proxy should stop sending.
+    /// Counts one *competing claim*: a report that has this proxy's name and epoch, but a revision or profile that this
+    /// proxy did not create.
+    ///
+    /// Returns `true` if there were too many. A second process must then be running with the same name and epoch, and
+    /// this proxy should stop sending.
     pub(super) fn should_yield_name(&mut self) -> bool {
         // The count starts again after `Settings::remember`, so that rare conflicts never add up to the limit.
         let (count, since) = self.claims;
@@ -281,8 +290,10 @@ impl Membership {
         count > self.claims_max
     }
 
-    /// Stores, reports and passes on the new heads of a datagram. A head is the current version of a member's routes.
-    /// `head` is the sender's own, and `heads` are those that the sender passes on.
+    /// Handles the *heads* of a datagram. A head is the version number of a member's routes, its list of agents. Each
+    /// new head is stored, reported as an event, and gossiped further.
+    ///
+    /// `head` is the sender's own, and `heads` are those of other members.
     fn apply_heads(&mut self, from: &NodeName, head: Option<RoutesHead>, heads: Vec<MemberHead>) {
         let name = from.clone();
         let first = head.map(|head| MemberHead { name, head });

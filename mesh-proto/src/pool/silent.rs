@@ -3,9 +3,16 @@
 //! Waiting for the idle timeout would leave the agent unreachable for long. The pool therefore replaces a silent
 //! connection as though it were lost, and takes it back if it answers again.
 //!
-//! A failed proxy silences all its agents at once. Each therefore waits for a random part of the *spread*, the time
-//! over which the proxies want a fleet's *dials*, its attempts to connect, to arrive. A *lease* identifies a dial or a
-//! connection, and a connection *claims* its proxy while it counts as the one connection to that proxy.
+//! A failed proxy silences all its agents at once, and they must not all reconnect at once. The proxies therefore
+//! announce a *spread*: with a spread of 10 s, each agent waits a random time of up to 10 s. It does so by setting
+//! `paced_until`, before which the pool starts no dial.
+//!
+//! | term | meaning |
+//! |---|---|
+//! | *dial* | an attempt to connect to a proxy |
+//! | *lease* | identifies a dial, and then its connection |
+//! | *claim* | marks a connection as the one connection to its proxy, so that the pool dials no second one |
+//! | *fleet* | all agents of the cluster |
 
 use std::time::Duration;
 
@@ -14,8 +21,8 @@ use crate::name::NodeName;
 use crate::time::Time;
 use crate::tracker::LeaseId;
 
-/// The longest time for which all agents stop dialling after their proxy has restarted. A proxy's rate of reconnects is
-/// counted over this time, so a longer pause would not lower it.
+/// The longest pause before an agent dials a proxy that has restarted. A proxy's rate of reconnects is counted over
+/// this time, so a longer pause would not lower it.
 const RETURN_PAUSE_MAX: Duration = Duration::from_secs(1);
 
 impl Pool {
@@ -36,7 +43,8 @@ impl Pool {
             // a failure, and the waits grow.
             self.connection_lost(now, &connection, jitter);
         } else if self.in_use().next().is_none() {
-            // No connection is left. Unlike `pace`, this replaces a wait that is running, which may be longer.
+            // No connection is left, so the agent must dial soon. `pace` would keep a wait that is already running,
+            // which may be longer.
             self.paced_until = now + jitter.up_to(self.spread);
         } else if self.tracker.want() < self.tracker.desired().count() {
             // There are more proxies than wanted connections, so another proxy can replace this one.
@@ -84,15 +92,15 @@ impl Pool {
             // The proxy has refused dials during its drain. Those failures say nothing about its new start.
             self.configured_failures.reset();
         }
-        // Starting anew costs time, so the dials are kept if there is a deadline: that of streams that wait for a
-        // connection (`is_urgent`), or that of a draining proxy.
+        // Abandoning the dials costs time, so they are kept if the agent is in a hurry: streams wait for a connection
+        // (`is_urgent`) and there is none, or a connected proxy is about to stop.
         if (self.is_urgent && has_no_connection) || self.in_use().any(|(_, other)| other.draining) {
             return Vec::new();
         }
 
         let proxy = &connection.reached.proxy;
-        // These are the dials that may reach the proxy: those directed to it, and those to a configured address
-        // (`None`). A *move*, the extra dial with which the pool rebalances, is left alone.
+        // Abandon the dials that may reach this proxy: those to the proxy itself, and those to a configured address
+        // (`to` is `None`), at which any proxy may answer. A dial that only rebalances the pool (`is_move`) is kept.
         let abandoned: Vec<LeaseId> = self
             .dials
             .iter()

@@ -2,7 +2,9 @@
 //!
 //! A proxy, the *owner*, sends the list of its agents (its *rows*) to each peer, the *reader*: first all rows in a
 //! *snapshot*, then each change in a *delta*. The reader's *copy* is *complete* when it equals one state of the owner.
-//! Each error says what it has done to the copy.
+//!
+//! A [`RoutesPosition`] identifies such a state by its *epoch*, which numbers the starts of the owner, and its
+//! *sequence*, which counts the changes since that start. Each error describes its effect on the copy.
 
 use crate::name::AgentName;
 use crate::wire::RoutesPosition;

@@ -29,8 +29,10 @@ use super::leave::Leave;
 /// All connections on which the proxy's hello has arrived.
 ///
 /// There can be several to one proxy, because a *replaced* connection stays open for its remaining streams while a new
-/// one carries the new streams. A connection is in the list from `insert` to `remove`. It is included in
-/// [`Self::count`] from `insert` until it is replaced, released as surplus, or removed.
+/// one carries the new streams.
+///
+/// The list has every connection until it ends. [`Self::count`] can be lower: it omits the connections that were
+/// replaced, or that the pool is closing because it has too many.
 #[derive(Debug)]
 pub struct ProxyConnections {
     inner: Mutex<Inner>,
@@ -146,7 +148,7 @@ impl ProxyConnections {
 
 /// The part of a connection to a proxy that dials, streams and reports share.
 ///
-/// A handle can outlive its connection. Holding one does not delay the close, but a token of `quic.streams` does.
+/// A handle can outlive its connection, and holding one does not delay the close. A token from `acquire` does.
 #[derive(Debug)]
 pub struct ProxyConnectionHandle {
     pub proxy: NodeName,
@@ -181,8 +183,11 @@ impl ProxyConnectionHandle {
         (!self.quic.streams.is_closed()).then_some(token)
     }
 
-    /// Returns the token for a new stream to a service that the agent serves itself. Once the token is cancelled, the
-    /// stream must close as soon as it is idle. Its client then opens another stream.
+    /// Returns the signal to close when idle, for a new stream to a service that is built into the agent, such as its
+    /// access to the Kubernetes API.
+    ///
+    /// Such a stream may stay open between requests, which would delay the end of the connection. Once the token is
+    /// cancelled, the stream must close as soon as it is idle. Its client then opens another stream.
     pub fn idle_end(&self) -> CancellationToken {
         self.idle_end.lock().clone()
     }
@@ -208,7 +213,8 @@ impl ProxyConnectionHandle {
         }
     }
 
-    /// Closes the connection if the deny list names its proxy, its certificate, or a later certificate of that proxy.
+    /// Closes the connection if the deny list names its proxy, its certificate, or a newer certificate that the proxy
+    /// has presented on another connection.
     pub(super) fn enforce_denial(&self, config: &AgentSpec) {
         if let Err(why) = denied::check_with_successor(config, &self.quic) {
             tracing::warn!(target: "node::agent::connections", remote = %self.quic.remote_address(), why, "ending a connection to a proxy");

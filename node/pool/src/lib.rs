@@ -166,7 +166,8 @@ async fn connect_and_serve(
         .chain(fallback.map(|address| (address, AddressUse::Configured)))
         .collect();
     if proxy.is_none() {
-        // The configured addresses may fail while one at which the agent has connected before still works.
+        // Add the *remembered* addresses, at which the agent has connected before. They may still work when the
+        // configured ones fail.
         let is_connected = context.state.counts().connected > 0;
         let remembered = context.remembered.for_dial(
             &context.config().proxies,
@@ -196,9 +197,9 @@ async fn connect_and_serve(
         attempt = connect(&context, &*owner, &addresses, &expected, &accepts) => attempt,
     };
 
-    // The state machine must know two things before the result. If streams wait for a connection (*urgent*), the wait
-    // after a failure does not grow. If a configured address has answered, the dial is no longer a directed one.
+    // Report this before the result: while streams wait for a connection, the backoff after a failure does not grow.
     context.state.set_urgent(context.transports.is_urgent());
+    // Likewise: if the configured fallback address has answered, the dial no longer counts as directed.
     if attempt.as_ref().is_ok_and(|new| new.remote.is_configured()) {
         lease.fallback_answered();
     }
@@ -241,8 +242,9 @@ async fn connect_and_serve(
             let cluster = &context.cluster;
             let error = failed.message;
             if pool.record_failure(&address, FailureKind::Connect, failed.cause, &error) {
-                let is_advertised = proxy.is_some() && failed.kind == ConnectErrorKind::Timeout;
-                let error = if is_advertised {
+                let is_timeout_at_advertised =
+                    proxy.is_some() && failed.kind == ConnectErrorKind::Timeout;
+                let error = if is_timeout_at_advertised {
                     error + PRIVATE_PROXY_ADVICE
                 } else {
                     error

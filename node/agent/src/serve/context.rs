@@ -78,20 +78,20 @@ impl PoolOwner for ServeContext {
         tasks.spawn_until(stream.cut, task);
     }
 
-    /// Returns at most [`SERVICES_MAX`] services, each name once. If names collide or there are too many, the earlier
-    /// of these kinds win:
+    /// Returns the services that the agent announces to its proxies: at most [`SERVICES_MAX`], each name once. If names
+    /// collide or there are too many, the earlier of these kinds win:
     ///
-    /// 1. the listeners of an embedding application;
-    /// 2. the configured and the discovered services;
+    /// 1. the listeners of an application that embeds the agent;
+    /// 2. the services in the config, and those discovered in Kubernetes;
     /// 3. the ports that developer sessions expose, and the service for single sign-on;
-    /// 4. the default ports of Kubernetes Services with several ports, under the name of the Service.
+    /// 4. the bare name of a Kubernetes Service with several ports, such as `db`, which leads to its default port.
     fn announced_services(&self) -> Vec<Service> {
         let services = self.develop.services();
         let mut exposed = self.develop.intercepts.exposed_names();
         // The service for single sign-on is announced like an exposed port: with the same rank, and as HTTP.
         exposed.extend(sso::offered_name(&self.identity).filter(|name| !exposed.contains(name)));
-        // A reload can give the name of an exposed port, or its place within the limit, to a service. That port is
-        // about to end, so the service is announced instead.
+        // A reload can add a service with the name of an exposed port, or one that pushes the port beyond the limit.
+        // That port is about to end, so the service is announced instead.
         exposed.retain(|name| services.iter().all(|service| service.name != *name));
 
         let discovered = self.develop.kubernetes.services.now();
@@ -132,8 +132,8 @@ impl PoolOwner for ServeContext {
         self.health.failing.now()
     }
 
-    /// Returns the validity of the certificate in the agent's files, if a renewed one exists only in memory. A restart
-    /// would use the files.
+    /// If the agent has renewed its certificate only in memory, this returns the validity of the old one in its files,
+    /// which a restart would use.
     fn outdated_files(&self) -> Option<Lifetime> {
         *self.identity.outdated_files.now()
     }

@@ -2,10 +2,10 @@
 //!
 //! A *dial* is a request for a stream to a target behind an agent. A *peer* is another proxy of this cluster.
 //!
-//! A *hop* ([`NextHop`]) is a connection of the agent at this proxy, or a peer that holds such a connection. What the
-//! directory knows of them can be outdated, and a connection can be [silent](mesh_proto::silence): still open, but not
-//! answering. One failed hop therefore need not fail the dial. [`Router::search`] runs a [`Search`] for each dial that
-//! it has admitted. If all hops fail, the search combines their refusals into one error for the user.
+//! A *hop* ([`NextHop`]) is a connection of the agent to this proxy, or a peer to which the agent is connected. The
+//! list of hops can be outdated, and a connection can be [silent](mesh_proto::silence): still open, but not answering.
+//! One failed hop therefore need not fail the dial. [`Router::search`] runs a [`Search`] for each dial that it has
+//! admitted. If all hops fail, the search combines their refusals into one error for the user.
 //!
 //! - [`hop`] opens the stream on one hop.
 //! - [`find`] orders the peers that have announced the agent, and queries the others.
@@ -46,7 +46,7 @@ const ROUNDS_MAX: u32 = 8;
 /// The time covers the wait for the peers, and a round trip.
 const DUPLICATE_LIFETIME_MAX: Duration = Duration::from_secs(2);
 
-/// How long an agent whose last proxy has gone is expected at another one.
+/// After an agent has lost its last proxy, dials expect for this long that it reconnects to another one.
 const MOVE_TIME_MAX: Duration = Duration::from_secs(15);
 
 /// The search of one dial.
@@ -94,8 +94,9 @@ impl<'a, 'e> Search<'a, 'e> {
         scope: SearchScope,
         early: &'a mut EarlyBytes<'e>,
     ) -> Self {
-        // Only the cluster of the agent knows its processes. Peers are not filtered by process, but choose for
-        // themselves, because their routes lack a process that is about to leave.
+        // A stream can resume only in the agent process that holds it, so `try_hops` skips the local connections of
+        // other processes. It skips no peer, because the routes of a peer omit a process that is about to leave. For a
+        // dial to another cluster it skips nothing, because only that cluster knows its agents' processes.
         let resume = request.resume().filter(|_| !agent.is_cluster());
         Self {
             router,
@@ -114,8 +115,8 @@ impl<'a, 'e> Search<'a, 'e> {
         }
     }
 
-    /// Whether no connection of the agent was found so far, and there is time to query other peers. That includes peers
-    /// that were tried, but did not have the agent or have lost it.
+    /// Whether the router should query further peers for the agent. That requires that time is left, and that each hop
+    /// tried so far was a peer that did not have the agent or has lost it.
     pub(super) fn is_missing(&self) -> bool {
         self.end.is_none()
             && self.has_time_left()
@@ -131,10 +132,10 @@ impl<'a, 'e> Search<'a, 'e> {
         let agent = self.agent;
         let request = self.request;
 
-        // With another agent to try, or for a probe, a quick failure is more useful than a wait.
+        // A quick failure is more useful than a wait if the caller can try another agent, or only tests the path.
         let may_wait =
             !request.has_alternatives && !request.extensions.is_probe && self.rounds < ROUNDS_MAX;
-        if self.end.is_some() || !may_wait || !(self.has_silent_hop || self.has_lost_its_proxy()) {
+        if self.end.is_some() || !may_wait || !self.agent_may_return() {
             if self.end.is_none() {
                 tracing::trace!(target: LOG_TARGET, trace = %request.trace.id(), %agent, may_wait, round = self.rounds, "not waiting for another hop; ending the search");
             }
@@ -186,6 +187,11 @@ impl<'a, 'e> Search<'a, 'e> {
         );
     }
 
+    /// Returns whether the agent was connected until just now, so that it will probably be reachable again soon.
+    fn agent_may_return(&self) -> bool {
+        self.has_silent_hop || self.has_lost_its_proxy()
+    }
+
     /// Whether the agent has recently disappeared together with the peer that held it, and so will probably reconnect.
     fn has_lost_its_proxy(&self) -> bool {
         let directory = &self.router.directory;
@@ -204,8 +210,8 @@ impl<'a, 'e> Search<'a, 'e> {
         Instant::now() < self.until
     }
 
-    /// Tries a peer that has not announced the agent, but has answered a query for it. The agent may be about to leave,
-    /// so the stream must not be pooled.
+    /// Tries a peer whose routes do not list the agent, but which has reported it in answer to a query. Such an agent
+    /// may be about to leave, and an idle stream would delay that. So the stream is not kept for a second HTTP request.
     pub(super) async fn try_found_peer(&mut self, link: Arc<PeerLink>) {
         self.try_hops(vec![NextHop::Peer(link)]).await;
         if let Some((_, Ok(stream))) = &mut self.end {
@@ -331,7 +337,7 @@ impl<'a, 'e> Search<'a, 'e> {
             Reason::NoAgent => path != Path::Peer || refusal.by_other_cluster,
             // A peer that is too old for this kind of dial, during an upgrade.
             Reason::Unsupported if path == Path::Peer && !refusal.by_other_side => false,
-            // Of these, only `draining` and `overloaded` allow another hop: that node has attempted nothing.
+            // Only `draining` and `overloaded` are not final here, because the refusing node has attempted nothing.
             Reason::BadTarget
             | Reason::NotAllowed
             | Reason::Refused
@@ -355,11 +361,11 @@ impl<'a, 'e> Search<'a, 'e> {
 
         let refusals = self.refusals;
         // `no_agent` only shows that a hop did not have the agent, so all other refusals explain more.
-        let mut found = refusals
+        let mut informative = refusals
             .iter()
             .filter(|(_, refusal)| refusal.reason != Reason::NoAgent);
         // The last refusal of a node that holds the agent comes first in the message, and the others follow.
-        let Some((path, last)) = found.next_back() else {
+        let Some((path, last)) = informative.next_back() else {
             if self.is_timed_out {
                 let message = format!(
                     "the deadline of {:?} passed before {agent} could be dialled",

@@ -62,7 +62,7 @@ pub(super) struct Flows {
     incoming_bytes: usize,
     /// Limits how many outgoing queues may grow beyond their usual size to hold a burst.
     bursts: BurstBudget,
-    /// The instant from which the times that the outgoing queues receive are counted.
+    /// The origin of the [`Time`] values that the outgoing queues use. Set when a queue first needs the time.
     start: Option<Instant>,
 }
 
@@ -267,7 +267,7 @@ impl Flows {
             }
         }
 
-        // Enough for these datagrams, and for as many bytes of streams.
+        // The next turn begins when the connection has sent these datagrams, and as many bytes of streams.
         self.credit_bytes = 2 * fed;
         self.assert_invariants();
     }

@@ -12,8 +12,8 @@ const PERIOD: Duration = Duration::from_millis(500);
 /// Fewer bytes in a period cause no queue: about 1 Mbit/s.
 const BYTES_MIN: u64 = 64_000;
 
-/// The peer counts as sending only if the received bytes reach the sent bytes divided by this. Acknowledgements alone
-/// are much less than that.
+/// The peer counts as sending bulk data only if `received >= sent / SENT_DIVISOR`. Its acknowledgements alone are much
+/// less than that.
 const SENT_DIVISOR: u64 = 8;
 
 /// The bytes that a connection has sent and received since its start.

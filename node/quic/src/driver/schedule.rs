@@ -6,13 +6,13 @@
 //! retransmissions must not wait behind other streams. On a fast and short path the processors are the limit, and two
 //! things help:
 //!
-//! - **Streams send in runs.** A *run* is a range of a stream's bytes that has one priority. The receiver then writes a
-//!   few large pieces to its sockets, instead of a small one to each. A run gets its priority from the number of bytes
-//!   that the connection wrote before it, so older runs leave first. Runs of small writes are placed before the waiting
-//!   bulk data.
-//! - **Bulk data *yields* while there are small writes**: it gets a smaller congestion window and shorter batches,
-//!   because small writes cannot overtake data that waits in the peer's socket. Yielding lowers the rate, so it is in
-//!   proportion to the number of small writes, and ends soon after the last one.
+//! - **Streams send in runs.** A *run* is a range of a stream's bytes that has one priority. Each run leaves before
+//!   those that were written later, so the receiver writes a few large pieces to its sockets, instead of a small one to
+//!   each. Runs of small writes overtake the waiting bulk data.
+//! - **Bulk data *yields* while there are small writes**: it gets a smaller congestion window, and fewer packets in
+//!   each send call. Priorities are not enough, because small writes cannot overtake data that waits in the peer's
+//!   socket. Yielding lowers the rate, so it is in proportion to the number of small writes, and ends soon after the
+//!   last one.
 //!
 //! On any path, the schedule can also *collect* writes: it delays packets briefly if a stream makes very many short
 //! writes, so that these share packets.
@@ -42,13 +42,16 @@ const RESET_AFTER: Duration = Duration::from_secs(600);
 /// How long bulk data yields after a small write.
 const YIELD_FOR: Duration = Duration::from_millis(50);
 
-/// From this many small writes in a [`PERIOD`] on, bulk data yields no further.
+/// The highest `yield_level`. More small writes in a [`PERIOD`] have no further effect.
 const SMALL_WRITES_MAX: u8 = 32;
 
 /// How long a connection collects the short writes of a stream that has very many.
 const COLLECT_FOR: Duration = Duration::from_millis(1);
 
 /// Decides the priorities of a connection's streams, and how far its bulk data yields.
+///
+/// Priorities count down as the connection writes. A run that begins after 20 MiB has the priority -320, one step for
+/// each [`STEP_BYTES`]. A small run counts as written [`LEAD_BYTES`] earlier, at 4 MiB, so it has -64 and leaves first.
 ///
 /// A [stream](super::send) calls [`Self::priority`] before each write, and [`Self::written`] after it. The [endpoint's
 /// task](super::transmit) calls [`Self::begin_turn`] before it sends the connection's packets, and [`Self::sent`] after
@@ -65,8 +68,8 @@ pub(super) struct SendSchedule {
     /// The bytes that were written while the connection was fast. The higher it is, the lower the priority of a new
     /// run.
     position: u64,
-    /// Small writes are placed ahead until this many more bytes were sent, because bulk data of a fast period can still
-    /// wait when the rate has fallen.
+    /// Small writes keep their lead until this many more bytes were sent. The lead thus outlasts a fast period, whose
+    /// bulk data can still be waiting.
     lead_bytes_left: u64,
     /// When bulk data was last written.
     bulk_at: Instant,
@@ -74,8 +77,8 @@ pub(super) struct SendSchedule {
     yields_until: Instant,
     /// The number of small writes in the current period (index 0) and in the previous one (index 1).
     small_writes: [u8; 2],
-    /// The number of small writes in a period to which bulk data yields, or 0 if it does not yield.
-    yields_to: u8,
+    /// How strongly bulk data yields: the recent number of small writes per period, or 0 if it does not yield.
+    yield_level: u8,
     /// While the connection collects short writes, it sends nothing before this time.
     pub(super) collects_until: Option<Instant>,
 }
@@ -100,7 +103,7 @@ impl SendSchedule {
             bulk_at: now,
             yields_until: now,
             small_writes: [0; 2],
-            yields_to: 0,
+            yield_level: 0,
             collects_until: None,
         }
     }
@@ -111,8 +114,8 @@ impl SendSchedule {
     pub(super) fn priority(&self, run: &mut Run, offset: u64, is_small: bool) -> Option<i32> {
         let priority_at =
             |position| i32::try_from(position / STEP_BYTES).map_or(i32::MIN, |steps| -steps);
-        // The run continues, unless it is complete or the kind of write has changed. Its priority is below that of a
-        // new run only if `position` was reset, which ends it too.
+        // The run continues unless it is complete, the kind of write has changed, or `position` was reset. The last
+        // condition detects a reset: only then can a new run have a higher priority than this one.
         if offset < run.ends_at
             && is_small == run.is_small
             && run.priority >= priority_at(self.position)
@@ -166,21 +169,22 @@ impl SendSchedule {
 
     /// Returns whether bulk data has a small window, and takes short turns.
     pub(super) const fn is_yielding(&self) -> bool {
-        self.yields_to > 0
+        self.yield_level > 0
     }
 
-    /// Returns how many of `packets` may leave in one send call. A small write waits until both ends have handled the
-    /// batch before it. So while bulk data yields, each small write of a period makes batches a packet shorter.
+    /// Returns how many of `packets` may leave in one send call, a *batch*. A small write waits until both ends have
+    /// handled the batch before it, so each level of yielding makes batches one packet shorter.
     pub(super) fn batch(&self, packets: usize) -> usize {
-        packets.saturating_sub(self.yields_to.into()).max(1)
+        packets.saturating_sub(self.yield_level.into()).max(1)
     }
 
-    /// Begins a turn of sending, and a new period if one is due. If the number of small writes to which bulk data
-    /// yields has changed, this returns the new number, which the caller must pass to the congestion controller.
+    /// Updates the schedule before the connection sends, and begins a new period if one is due. Returns the new
+    /// `yield_level` if it has changed, which the caller must pass to the congestion controller.
     pub(super) fn begin_turn(&mut self, now: Instant, min_rtt: Duration) -> Option<u8> {
         let elapsed = now.saturating_duration_since(self.period_since);
         if elapsed >= PERIOD {
-            // A period ends only in a turn. After a pause it is much too long, and its bytes show no current rate.
+            // Only this call ends a period. After a pause, `elapsed` is much longer than a period, and the bytes show
+            // no current rate.
             self.is_fast =
                 self.period_bytes >= FAST_BYTES && elapsed < 2 * PERIOD && min_rtt <= FAST_RTT_MAX;
             self.period_since = now;
@@ -190,13 +194,14 @@ impl SendSchedule {
 
         // The current period is incomplete, so the previous one counts too. The number would otherwise fall to 0
         // whenever a period begins.
-        let yields_to = if self.is_fast && now < self.yields_until {
+        let yield_level = if self.is_fast && now < self.yields_until {
             self.small_writes[0].max(self.small_writes[1])
         } else {
             0
         };
-        debug_assert!(yields_to <= SMALL_WRITES_MAX);
-        (std::mem::replace(&mut self.yields_to, yields_to) != yields_to).then_some(yields_to)
+        debug_assert!(yield_level <= SMALL_WRITES_MAX);
+        (std::mem::replace(&mut self.yield_level, yield_level) != yield_level)
+            .then_some(yield_level)
     }
 
     /// Records packets that were sent.
@@ -321,7 +326,7 @@ mod tests {
                 if millis % interval_millis == 0 {
                     schedule.written(now, 64, true);
                 }
-                let found = schedule.yields_to;
+                let found = schedule.yield_level;
                 assert!(
                     millis < 100 || expected.contains(&found),
                     "{interval_millis}: {found}"

@@ -36,9 +36,9 @@ pub struct PastPeer {
     pub name: NodeName,
     /// The addresses at which other proxies dial it.
     pub addresses: Vec<String>,
-    /// Whether the peer has an earlier version, which adds a line to its deny list for each new time of an
-    /// `issued-before` entry. While any recorded peer does, this proxy also adds a line instead of changing the time,
-    /// so that the lists stay equal.
+    /// Whether the peer runs an earlier version that edits its deny list differently. When the time of an
+    /// `issued-before` entry changes, that version appends a second entry instead of updating the first. While any
+    /// recorded peer does so, this proxy appends too, so that the lists stay equal.
     pub appends_denials: bool,
 }
 

@@ -1,9 +1,13 @@
 //! Describes the shared config for the admin API: its state, and the problems that need an operator.
 //!
-//! A *source* publishes *snapshots* of its config. Its *offer* is the snapshot that can be fetched now, and each
-//! *follower* serves with a *copy* of the files. Both send their peers a *report* about their last snapshot, with its
-//! ancestry, the *lineage*. A *closure* is a reason to admit no clients. [`crate::peers::snapshots`] has the state. The
-//! files in `report/` call the methods here.
+//! One proxy, the *source*, shares its config files with the proxies that follow it, its *followers*. Each version of
+//! the files is a numbered *snapshot*. The source *offers* its current snapshot, and a follower fetches it and then
+//! serves clients with that *copy*.
+//!
+//! Both send their peers a *report* that names their source and their last snapshot. It also has the snapshot's
+//! ancestry, the *lineage*, which shows whether one snapshot descends from another.
+//!
+//! [`crate::peers::snapshots`] has the state. The files in `report/` call the methods here.
 
 use mesh_config::api::admin_api::{KnownKind, Problem, SharedConfig};
 use mesh_config::snapshot::SavedSnapshot;
@@ -31,7 +35,8 @@ impl Snapshots {
         let peers = reports
             .map(|(peer, report)| (peer.to_string(), report.is_offer_of(&peer)))
             .collect();
-        // The own report names no source if this proxy is neither a source nor a follower.
+        // `self.report` is this proxy's own report. It names no source if this proxy is neither a source nor a
+        // follower.
         let Some(source) = self.report.now().source.clone() else {
             return SharedConfig {
                 peers,
@@ -70,18 +75,22 @@ impl Snapshots {
 
         let reports = self.reports();
         let state = self.state.lock();
-        let of_role = if self.lifecycle.closure() == Some(Closure::Starting) {
+        // While the proxy admits no clients because it is starting, that replaces the problems of its role.
+        let role_findings = if self.lifecycle.closure() == Some(Closure::Starting) {
             vec![Some((
                 Closure::Starting.to_string(),
                 "wait for at most proxy.join_deadline".into(),
             ))]
         } else if source == self.settings.name {
             vec![
-                behind(&state.saved, &reports),
+                source_is_behind(&state.saved, &reports),
                 other_sources(&state.saved, &reports),
             ]
         } else {
-            vec![rejected(&state, &source), self.cut_off(&state, &source)]
+            vec![
+                rejected(&state, &source),
+                self.sync_obstacle(&state, &source),
+            ]
         };
 
         let unsaved = Option::clone(&self.save_error.now()).map(|error| {
@@ -90,7 +99,7 @@ impl Snapshots {
                 "repair the disk or the permissions of proxy.state_dir".into(),
             )
         });
-        let findings = of_role.into_iter().flatten().chain(unsaved);
+        let findings = role_findings.into_iter().flatten().chain(unsaved);
         findings
             .map(|(what, remedy)| Problem::new(KnownKind::SharedConfig, what, remedy))
             .collect()
@@ -100,8 +109,9 @@ impl Snapshots {
     /// may still serve clients with an old config, behind a network partition.
     pub(crate) fn lost_followers(&self, membership: &SharedMembership) -> Option<Problem> {
         let mut members = membership.members();
-        // Keep the members that are not reported here. One that left less than `TOLERANCE` ago may only be restarting,
-        // and `report/problems.rs` already reports one that is down.
+        // A follower counts as lost unless it remains in this list. These two kinds remain:
+        // - one that left less than `TOLERANCE` ago, because it may only be restarting;
+        // - one that is down without having left, because `report/problems.rs` already reports it.
         members.retain(|member| {
             member.state != MemberState::Left || membership.age(member.since) < TOLERANCE
         });
@@ -122,7 +132,7 @@ impl Snapshots {
     }
 
     /// Finds the reason why changes of `source` do not reach this follower. Returns `None` if no obstacle is known.
-    fn cut_off(&self, state: &State, source: &NodeName) -> Option<Finding> {
+    fn sync_obstacle(&self, state: &State, source: &NodeName) -> Option<Finding> {
         let (why, remedy) = match self.links.best(source).map(|link| link.snapshot_report()) {
             None => (
                 "is not connected".to_owned(),
@@ -178,7 +188,7 @@ fn rejected(state: &State, source: &NodeName) -> Option<Finding> {
 
 /// Reports that this source lacks changes that followers have, and names the follower with the newest copy.
 /// `saved.ahead` lists those followers.
-fn behind(saved: &SavedSnapshot, reports: &Reports) -> Option<Finding> {
+fn source_is_behind(saved: &SavedSnapshot, reports: &Reports) -> Option<Finding> {
     let newest = saved
         .ahead
         .keys()

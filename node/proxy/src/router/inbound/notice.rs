@@ -6,8 +6,8 @@
 //! [`InboundStream`](super::InboundStream) calls [`Router::notify_refusal`] for its own refusals, and to pass on the
 //! notices of other proxies.
 //!
-//! A notice needs no grant: it opens no path, and affects only a stream of its own principal. It follows the answer to
-//! the client, so that the client learns nothing about the agent.
+//! A notice needs no grant, because it opens no stream, and affects only a stream of the principal that was refused. It
+//! is sent after the client has received its refusal, so that the client learns nothing about the agent.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,10 +26,10 @@ use crate::router::{Destination, DialRequest, Router, SearchScope};
 /// The most notices that wait or are on their way. Further ones are dropped, and their streams end at their timeout.
 const PENDING_MAX: usize = 4096;
 
-/// The most notices on their way, so that clients without a right cannot use up the streams of an agent.
+/// The most notices in flight. Notices need no grant, so any client could otherwise use up an agent's streams.
 const SENDING_MAX: usize = 64;
 
-/// The time limit for one notice, without its wait.
+/// The time limit for one attempt to send a notice. The wait for [`SENDING_MAX`] does not count.
 const DEADLINE: Duration = Duration::from_secs(3);
 
 /// The pauses before the user's proxy repeats a notice. After a restart, the user may connect earlier than the agent.
@@ -52,10 +52,15 @@ impl NoticeLimits {
 }
 
 impl Router {
-    /// Sends the notice that the request of `principal` for a stream to `target` of `agent` was `refused`.
+    /// Notifies `agent` that `principal` may not resume a stream to `target`. `refused` is the request to resume.
     ///
-    /// Returns the reason of the last answer. A notice opens no stream, so even one that has arrived is refused, as
-    /// `bad_target`. The result is `no_agent` if the notice was dropped here.
+    /// A notice opens no stream, so its answer is always a refusal. This returns the reason of the last one:
+    ///
+    /// | reason | meaning |
+    /// |---|---|
+    /// | `bad_target` | the notice has arrived |
+    /// | `no_agent` | the agent was not found, or this proxy has dropped the notice |
+    /// | any other | the notice has failed as a dial would |
     pub(in crate::router) async fn notify_refusal(
         &self,
         refused: Resume,

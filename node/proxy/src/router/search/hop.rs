@@ -1,9 +1,12 @@
-//! The next hop towards an agent: one of its connections here, or a peer that holds it.
+//! Passes a *dial*, a request for a stream to a target, one step closer to its agent.
 //!
-//! The search of a dial calls [`NextHop::open`] for one hop after the other. That opens a QUIC stream on the hop's
-//! connection, sends the [`Dial`] frame through [`PendingDial`], and waits for the answer. The client's first bytes
-//! ([`EarlyBytes`]) normally follow the frame at once, which saves a round trip. But once they may have reached the
-//! target, the dial cannot be repeated, so on a doubtful hop they are *deferred* until the answer.
+//! That step, the *hop*, is either a connection of the agent to this proxy, or the connection to a *peer*: another
+//! proxy of the cluster, to which the agent is connected. The router calls [`NextHop::open`] for one hop after the
+//! other. That opens a QUIC stream, sends the [`Dial`] frame through [`PendingDial`], and waits for the answer.
+//!
+//! The client's first bytes ([`EarlyBytes`]) normally follow the frame at once, which saves a round trip. But once they
+//! may have reached the target, the dial cannot be repeated. So if the hop is likely to fail, they are *deferred* until
+//! the answer.
 
 use std::fmt;
 use std::pin::pin;
@@ -104,7 +107,8 @@ impl NextHop {
         }
     }
 
-    /// Whether the connection is silent, or those of `agent` at the peer are.
+    /// Whether this hop is silent. A hop to a peer also counts as silent if the peer has reported that its own
+    /// connections to `agent` are.
     pub(in crate::router) fn is_silent(&self, agent: &AgentName) -> bool {
         match self {
             Self::Agent(connection) => connection.quic.is_silent(),
@@ -130,11 +134,11 @@ impl NextHop {
         self.connection().quiet_time() > QUIET_MAX
     }
 
-    /// Returns a token that keeps a leaving agent from closing the connection before it has answered a dial.
+    /// Keeps an agent that is leaving from closing the connection before it has answered this dial.
     ///
-    /// A leaving agent is *released* when this proxy lets it close the connection. If that has happened after this hop
-    /// was chosen, the agent may close it at any time. The `early` bytes then wait for the answer, so that the dial
-    /// can be repeated.
+    /// Such an agent waits for this proxy's permission to close, the *release*, and the returned token delays that. The
+    /// token comes too late if the release was sent after this hop was chosen. In that case, this defers the `early`
+    /// bytes, so that the dial can be repeated on another hop.
     fn delay_release(&self, early: &mut EarlyBytes<'_>) -> Option<TaskTrackerToken> {
         let Self::Agent(connection) = self else {
             return None;
@@ -169,9 +173,11 @@ impl NextHop {
         // The connection counts as in use until the stream ends and drops this token.
         let in_use = connection.streams.token();
 
-        // The stream takes a *slot* in the share of the connection's streams that its site and its target may use (see
-        // `stream_limit`). If the dial leaves this cluster, `agent` is the other cluster. The first label of the
-        // requested name then tells its agents apart.
+        // One site or target that hangs must not use up the connection's streams. So the stream takes a *slot*, which
+        // counts against one quota for its site and one for its target (see `stream_limit`).
+        //
+        // For a dial to `a1.us.example` in another cluster, `agent` is only `us.example`. The first label, `a1`, gives
+        // the targets of each agent there their own quota.
         let first_label = request.agent.as_str().split('.').next();
         let application = Application {
             site: request.extensions.application.unwrap_or_default(),
@@ -179,8 +185,8 @@ impl NextHop {
         };
         let wait = until.saturating_duration_since(Instant::now());
         let limit = self.stream_limit(router, request, wait);
-        // If the share is used up, the proxy may close a connection of a visitor who holds most of it. Otherwise the
-        // dial waits for a slot.
+        // If a quota is used up and another client address holds over half of the streams, the proxy may close a
+        // connection of that address. Otherwise the dial waits for a slot.
         let make_room = |capacity| router.free_stream(request, capacity);
         let slot = match room::take_now(&connection.slots, application, limit, make_room) {
             Some(slot) => slot,
@@ -220,8 +226,8 @@ impl NextHop {
         Ok(Stream::Tunnel(stream))
     }
 
-    /// Returns the limit under which `request` takes a [slot](mesh_io::slots), a share of the connection's streams. It
-    /// keeps one site or target that hangs from using them all. `wait` is the longest wait for a free slot.
+    /// Returns how many [slots](mesh_io::slots) the sites and targets on this connection share, or that `request` is
+    /// exempt from the quotas. `wait` is the longest wait for a free slot.
     pub(in crate::router) fn stream_limit(
         &self,
         router: &Router,
@@ -232,11 +238,11 @@ impl NextHop {
             Self::Agent(connection) => connection.streams_max,
             Self::Peer(_) => Some(router.settings.config().common.quic.streams_max),
         };
-        // Flows have their own limit, and a stream that resumes was admitted before.
+        // UDP flows have their own limit, and a stream that resumes was admitted before.
         let is_new_stream = request.protocol == IpProtocol::Tcp && request.resume().is_none();
         match streams_max.filter(|_| is_new_stream && request.extensions.application.is_some()) {
-            // quinn allows new streams only when more than an eighth of its limit have ended, so only the rest is
-            // certain to be available.
+            // quinn gives credit for new streams in batches, once more than an eighth of `max` have ended. So only
+            // seven eighths are certain to be available.
             Some(max) => SlotLimit::Shared {
                 capacity: (max - max / 8) as usize,
                 wait,
