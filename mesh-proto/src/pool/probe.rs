@@ -1,9 +1,10 @@
 //! Schedules *probes*: short connections that measure a proxy whose [distance](super::distances) is unknown.
 //!
 //! A pool that prefers near proxies must know the distances of those that it is not connected to. The measurement of
-//! one proxy also holds for the proxies close to it, which are usually its zone. So an agent makes at most one probe
-//! for each zone, and repeats it once a day, or twice more if the result is doubtful. It makes one at a time, and only
-//! while it has all its connections.
+//! one proxy also holds for the proxies close to it, which are usually its zone, so one probe for each zone is enough.
+//! [`super::distances`] lists the proxies to measure: those at an unknown distance, and those whose measurement is a
+//! day old or doubtful. This file decides which of them is probed next, and when. An agent measures only while it has
+//! all its connections.
 //!
 //! A probe can also test whether a [lost proxy](super::lost), one that no other proxy reports as alive, still answers.
 //! Only one probe of either kind runs at a time.
@@ -33,7 +34,8 @@ pub struct Probe {
     pub proxy: NodeName,
     /// Its advertised addresses.
     pub addresses: Vec<String>,
-    /// A configured address to try beside them, for any proxy. It may be a load balancer, and the only way to proxies.
+    /// A configured address to try too, at which any proxy may answer. It may be a load balancer in front of proxies
+    /// whose advertised addresses are out of reach.
     pub fallback: Option<String>,
 }
 
@@ -46,7 +48,7 @@ pub(super) struct Probing {
     is_running: bool,
     /// Whether the running probe looks for a lost proxy.
     is_for_lost: bool,
-    /// Whether one of the proxies to be probed has no known distance. The others only have a measurement to confirm.
+    /// Whether a proxy that awaits a probe has no known distance. False if the probes only repeat earlier measurements.
     has_unknown: bool,
     /// The end of the wait after the last probe, while proxies remain to be measured.
     resume_at: Option<Time>,
@@ -111,9 +113,9 @@ impl Pool {
 
         let mut has_succeeded = false;
         if let Some((reached, round_trips)) = result {
-            // A proxy normally reports its round trips to its peers, which is how one probe covers a zone. A proxy of
-            // an earlier version reports none, and also logs the probe. That counts as a failure, so that the backoff
-            // keeps such probes rare.
+            // A proxy reports its round trips to its peers, which is how one probe covers a zone. A proxy of an earlier
+            // version reports none, and writes each probe to its log. So an answer without them counts as a failure,
+            // and the backoff keeps such probes rare.
             has_succeeded = reached == *proxy && !round_trips.peers.is_empty();
             self.record_round_trips(now, &reached, round_trips, false);
         }
@@ -142,8 +144,8 @@ impl Pool {
         };
         let mut to_measure: Vec<NodeName> = Vec::new();
         // Distances matter only if the agent has a choice: it wants fewer connections than there are *desired* proxies,
-        // the live ones of the newest rollout. `is_better` marks the proxies that the pool would move a connection to,
-        // whose distances are urgent.
+        // the live ones of the newest rollout. `missing` omits a proxy that has just started, because the next report
+        // of a peer usually covers it. It makes an exception if the proxy `is_better` than a connected one.
         if self.rebalances() && want < desired {
             let all = self.distances.missing(now, |name| self.is_better(name));
             to_measure.extend(all.filter(can_be_probed).cloned());
@@ -163,9 +165,10 @@ impl Pool {
             return;
         };
 
-        // `spread` is the time over which the proxies want the agents' connections to arrive. It assumes that each
-        // proxy gets only its share of the agents, but all agents may probe the only proxy of a new zone. For example,
-        // with 12 proxies and 2 connections for each agent, that is 6 shares, so the bound is 6 spreads.
+        // Delay the probe, so that the probes of all agents do not overload one proxy. The proxies announce a `spread`:
+        // the time over which one proxy wants its share of the agents to connect. With 12 proxies and 2 connections for
+        // each agent, that share is a sixth of the agents. But all agents may probe the only proxy of a new zone, so
+        // their probes need 6 times the spread.
         let shares = u32::try_from(desired.div_ceil(want.max(1))).unwrap_or(u32::MAX);
         let bound = self.spread.saturating_mul(shares);
         let bound = bound.min(self.limits.spread_max).max(DELAY_BOUND_MIN);

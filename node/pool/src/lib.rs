@@ -167,7 +167,8 @@ async fn connect_and_serve(
         .collect();
     if proxy.is_none() {
         // Add the *remembered* addresses, at which the agent has connected before. They may still work when the
-        // configured ones fail.
+        // configured ones fail. They are tried less often while a connection is *urgent*: streams wait for one, and
+        // would end without it.
         let is_connected = context.state.counts().connected > 0;
         let remembered = context.remembered.for_dial(
             &context.config().proxies,
@@ -184,8 +185,10 @@ async fn connect_and_serve(
 
     let mut leaving = context.leaving.subscribe();
     let mut release = lease.release.clone();
-    // Any proxy may answer at a configured address, also if that is the fallback of a directed dial.
+    // `expected` names the proxy that must answer at an address. Any proxy may answer at a configured address, also if
+    // that is the fallback of a directed dial.
     let expected = |remote: &Remote| proxy.as_ref().filter(|_| !remote.is_configured());
+    // While the state machine moves a connection to a better proxy, it rejects the others that may answer.
     let accepts = |proxy: &NodeName| lease.accepts(proxy);
     let attempt = tokio::select! {
         biased;
@@ -197,9 +200,10 @@ async fn connect_and_serve(
         attempt = connect(&context, &*owner, &addresses, &expected, &accepts) => attempt,
     };
 
-    // Report this before the result: while streams wait for a connection, the backoff after a failure does not grow.
+    // The state machine needs two facts before it receives the result. The first is whether streams wait for a
+    // connection, because the backoff after a failure then does not grow.
     context.state.set_urgent(context.transports.is_urgent());
-    // Likewise: if the configured fallback address has answered, the dial no longer counts as directed.
+    // The second is whether the fallback of a directed dial has answered. The dialled proxy then counts as unreachable.
     if attempt.as_ref().is_ok_and(|new| new.remote.is_configured()) {
         lease.fallback_answered();
     }
@@ -227,14 +231,14 @@ async fn connect_and_serve(
         },
         // The agent is about to exit, because another process has its name.
         Err(_) if owner.has_given_up() => {}
-        // The dial was looking for certain proxies, and another one has answered. That is no failure of the address.
+        // A proxy has answered, but `accepts` has rejected it. That is no failure of the address.
         Err(failed) if failed.unwanted_at.is_some() => {
             context.metrics.connect(ConnectResult::Duplicate);
             tracing::debug!(target: LOG_TARGET, address, "{}", failed.message);
         }
         Err(failed) => {
             if proxy.is_none() {
-                // Once each configured address has failed, dials also try the remembered ones.
+                // Count the failure: once each configured address has failed, `for_dial` returns the remembered ones.
                 context.remembered.failed(failed.kind);
             }
             context.metrics.connect(failed.kind.into());

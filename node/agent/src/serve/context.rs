@@ -24,7 +24,8 @@ use super::share::{ShareOptions, ShareState};
 use crate::identity::IdentityContext;
 use crate::identity::signer::sso;
 
-/// Everything that is needed to serve a dial. An agent has one, which the tasks of all its streams share.
+/// Everything that is needed to serve a *dial*, a proxy's request for a stream to a target. An agent has one context,
+/// which the tasks of all its streams share.
 ///
 /// It lasts as long as the agent, and is not replaced by a reload: [`Self::config`] returns the current settings.
 #[derive(Debug)]
@@ -34,11 +35,11 @@ pub(crate) struct ServeContext {
     pub(crate) resumable: ResumableStreams,
     /// The listeners of an application that embeds the agent.
     pub(super) embedded: EmbeddedServices,
-    /// The rules of `mesh share`. They have no effect in other agents.
+    /// The state of `mesh share`, a command that runs an agent to publish one local port. Other agents do not use it.
     pub(super) share: ShareState,
     /// Limits the unanswered TCP connection attempts to each target.
     pub(super) attempts: AttemptLimits,
-    /// The agent's certificate, and the signer if this agent is one.
+    /// The agent's certificate, and its signer if this agent signs certificates.
     pub(super) identity: Arc<IdentityContext>,
     /// Developer sessions, their intercepts, and the services that were discovered in Kubernetes.
     pub(super) develop: Arc<DevelopContext>,
@@ -83,15 +84,15 @@ impl PoolOwner for ServeContext {
     ///
     /// 1. the listeners of an application that embeds the agent;
     /// 2. the services in the config, and those discovered in Kubernetes;
-    /// 3. the ports that developer sessions expose, and the service for single sign-on;
+    /// 3. the ports that developers expose as services during a session, and the service for single sign-on;
     /// 4. the bare name of a Kubernetes Service with several ports, such as `db`, which leads to its default port.
     fn announced_services(&self) -> Vec<Service> {
         let services = self.develop.services();
         let mut exposed = self.develop.intercepts.exposed_names();
         // The service for single sign-on is announced like an exposed port: with the same rank, and as HTTP.
         exposed.extend(sso::offered_name(&self.identity).filter(|name| !exposed.contains(name)));
-        // A reload can add a service with the name of an exposed port, or one that pushes the port beyond the limit.
-        // That port is about to end, so the service is announced instead.
+        // A reload can add a service with the name of an exposed port. The port is then about to be withdrawn, so only
+        // the service is announced.
         exposed.retain(|name| services.iter().all(|service| service.name != *name));
 
         let discovered = self.develop.kubernetes.services.now();
@@ -152,10 +153,12 @@ impl PoolOwner for ServeContext {
         self.share.is_enabled()
     }
 
+    /// A proxy sends the public URLs of `mesh share` along with the list of its cluster's members.
     fn on_members(&self, members: &Members) {
         self.share.members(members);
     }
 
+    /// A proxy has refused the agent, because another process has its name. Only `mesh share` reacts to that here.
     fn on_name_in_use(&self) {
         self.share.name_in_use();
     }

@@ -43,7 +43,8 @@ const ROUNDS_MAX: u32 = 8;
 
 /// An agent closes a new connection that it does not need within this time. See [`Search::may_be_duplicate`].
 ///
-/// The time covers the wait for the peers, and a round trip.
+/// The agent decides when it receives this proxy's hello. The time covers this proxy's wait for its peers to confirm
+/// the agent's route, which delays the hello, and a round trip.
 const DUPLICATE_LIFETIME_MAX: Duration = Duration::from_secs(2);
 
 /// After an agent has lost its last proxy, dials expect for this long that it reconnects to another one.
@@ -68,7 +69,7 @@ pub(super) struct Search<'a, 'e> {
     scope: SearchScope,
     /// When the search gives up.
     pub(super) until: Instant,
-    /// The client's first bytes, which follow the request without waiting for its answer unless they are deferred.
+    /// The client's first bytes. They are sent right after the request, or only after its answer if the hop may fail.
     early: &'a mut EarlyBytes<'e>,
     /// Peers that were tried. Each is tried once in a round.
     pub(super) tried: BTreeSet<NodeName>,
@@ -94,9 +95,8 @@ impl<'a, 'e> Search<'a, 'e> {
         scope: SearchScope,
         early: &'a mut EarlyBytes<'e>,
     ) -> Self {
-        // A stream can resume only in the agent process that holds it, so `try_hops` skips the local connections of
-        // other processes. It skips no peer, because the routes of a peer omit a process that is about to leave. For a
-        // dial to another cluster it skips nothing, because only that cluster knows its agents' processes.
+        // A stream can resume only in the agent process that holds it, so remember that process for `try_hops`. An
+        // agent of another cluster is exempt, because only that cluster knows its agents' processes.
         let resume = request.resume().filter(|_| !agent.is_cluster());
         Self {
             router,
@@ -210,8 +210,10 @@ impl<'a, 'e> Search<'a, 'e> {
         Instant::now() < self.until
     }
 
-    /// Tries a peer whose routes do not list the agent, but which has reported it in answer to a query. Such an agent
-    /// may be about to leave, and an idle stream would delay that. So the stream is not kept for a second HTTP request.
+    /// Tries a peer whose routes do not list the agent, but which has reported it in answer to a query.
+    ///
+    /// Routes omit an agent that has just connected or is about to leave. A leaving agent waits for its streams to end,
+    /// so the stream is marked as single-use: the HTTP ingress must not keep it idle for another request.
     pub(super) async fn try_found_peer(&mut self, link: Arc<PeerLink>) {
         self.try_hops(vec![NextHop::Peer(link)]).await;
         if let Some((_, Ok(stream))) = &mut self.end {
@@ -221,7 +223,8 @@ impl<'a, 'e> Search<'a, 'e> {
 
     /// Tries hops in this order, until one has a final result.
     pub(super) async fn try_hops(&mut self, mut hops: Vec<NextHop>) {
-        // Connections of other processes of the agent cannot resume the stream.
+        // Connections of other processes of the agent cannot resume the stream. All peers stay in the list, because
+        // their routes omit a process that is about to leave.
         if let Some(instance) = self.instance {
             hops.retain(|hop| !matches!(hop, NextHop::Agent(other) if other.instance != *instance));
         }
@@ -287,7 +290,7 @@ impl<'a, 'e> Search<'a, 'e> {
                     }
                     self.end = Some((path, Ok(stream)));
                 }
-                // The search ends without this timeout, because the refusals of the earlier rounds name the cause.
+                // End the search, but do not record this timeout: the refusals of the earlier rounds name the cause.
                 Err(refusal) if self.rounds > 1 && refusal.reason == Reason::Timeout => {
                     tracing::trace!(target: LOG_TARGET, trace = %self.request.trace.id(), %hop, round = self.rounds, "the hop timed out in a later round; ending the search");
                     self.until = Instant::now();
@@ -326,18 +329,21 @@ impl<'a, 'e> Search<'a, 'e> {
 
     /// Whether the search ends with this refusal, because other hops would give the same answer or another attempt
     /// could do harm.
+    ///
+    /// `by_other_side` is true if the agent or peer at the other end of the hop has sent the refusal. It is false if
+    /// this proxy has created the refusal itself, for example because no answer arrived.
     fn is_final(&self, path: Path, refusal: &Refusal) -> bool {
         let reason = refusal.reason;
         match reason {
-            // The target may have received the bytes that follow `Open`. They must not be sent twice. A proxy that
-            // refuses has not forwarded them.
+            // Without an answer, the target may have received the client's first bytes, which must not be sent twice. A
+            // peer that answers with a refusal has not forwarded them.
             Reason::Lost => self.early.were_sent() && !refusal.by_other_side,
             // The route of a peer may be outdated, so another hop may have the agent. Another cluster has searched all
             // its proxies already.
             Reason::NoAgent => path != Path::Peer || refusal.by_other_cluster,
-            // A peer that is too old for this kind of dial, during an upgrade.
+            // This proxy has found the peer too old for this kind of dial, as during an upgrade. Another may be newer.
             Reason::Unsupported if path == Path::Peer && !refusal.by_other_side => false,
-            // Only `draining` and `overloaded` are not final here, because the refusing node has attempted nothing.
+            // These are final, except `Draining` and `Overloaded`: with those, the refusing node has attempted nothing.
             Reason::BadTarget
             | Reason::NotAllowed
             | Reason::Refused

@@ -1,7 +1,9 @@
 //! Drives the [`SilenceWatch`] of a connection, and reports its state to the tasks that use the connection.
 //!
 //! QUIC notices a failed path only at its idle timeout, which is too late to move traffic to another connection. So the
-//! driver sends *probes*, packets that the peer must acknowledge. [`mesh_proto::silence`] decides when.
+//! driver sends *probes*, packets that the peer must acknowledge. The *watch*, a state machine in
+//! [`mesh_proto::silence`], decides when. It also has an idle timeout of its own, which ends the connection one
+//! keepalive interval before QUIC's timer would.
 //!
 //! | word | meaning |
 //! |---|---|
@@ -48,7 +50,8 @@ pub(super) struct Silence {
     awaits_answer: bool,
     /// Whether [`Connection::probe`] has requested a probe that was not sent yet.
     must_probe: bool,
-    /// The keepalive and idle timeout that this side has granted to a client that requested slower ones.
+    /// The keepalive and idle timeout that this side has granted to a client that requested slower ones. The watch uses
+    /// them instead of the endpoint's.
     pub(super) granted: Option<Timers>,
 }
 
@@ -76,7 +79,8 @@ impl Silence {
     /// Records that packets have arrived, after quinn-proto has handled them. If they hold an answer or have closed the
     /// connection (`is_closed`), a silence ends.
     ///
-    /// The packets may be forged. That postpones only the timeout of the watch, and not QUIC's idle timeout.
+    /// The packets may be forged. That postpones only the watch's idle timeout, and QUIC's own still ends the
+    /// connection.
     pub(super) fn received(&mut self, now: Instant, is_closed: bool, changed: &Notify) {
         let acknowledged = self.acks.take();
         if acknowledged != Acknowledged::Nothing {
@@ -107,9 +111,10 @@ impl Silence {
 
     /// Prepares for a probe, and returns whether it must be padded to full size.
     ///
-    /// A probe is padded if [`Connection::probe`] has requested it, if the path is silent, or if a full-size packet is
-    /// missing, because a small probe could then get no answer. Routine probes stay small: they follow each use of the
-    /// connection, and the link may be metered.
+    /// A probe is padded if it must show that the path is not narrow: if [`Connection::probe`] has requested it, if the
+    /// path is silent, or if a full-size packet is missing. In the last case, the acknowledgement of a small probe
+    /// would not count as an answer. Routine probes stay small: they follow each use of the connection, and the link
+    /// may be metered.
     pub(super) fn begin_probe(&mut self, controller: &dyn Controller) -> bool {
         // quinn-proto replaces the controller when the peer moves to a new IP address, so watch the current one.
         self.acks = AckWatch::of(controller);
@@ -198,15 +203,16 @@ impl Connection {
         let timers = state.silence.granted.unwrap_or(timers);
         let idle_timeout = match self.transport() {
             PacketTransport::Udp => timers.idle_timeout,
-            // A WebSocket replaces its failed TCP connection, and needs all the time until QUIC's own idle timeout for
-            // that.
+            // Disable the watch's idle timeout. A WebSocket replaces its failed TCP connection, and needs all the time
+            // until QUIC's own idle timeout for that.
             PacketTransport::WebSocket => Duration::MAX,
         };
         let watch = SilenceWatch::new(Time::ZERO, timers.keepalive, idle_timeout);
 
         state.silence.start = self.shared().now();
-        // The handshake had full-size datagrams, but they were acknowledged as several small packets. They would still
-        // seem to be missing, and no acknowledgement of a small packet would count as an answer.
+        // A full-size datagram of the handshake holds several small packets, which are acknowledged one by one. The
+        // datagram would therefore seem to be missing, and no acknowledgement of a small packet would count as an
+        // answer.
         state.silence.acks.forget_full_size();
         state.silence.watch = state.ended.is_none().then_some(watch);
         drop(state);
