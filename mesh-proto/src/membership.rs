@@ -33,8 +33,8 @@
 //! to probe it if it does not answer. A member that answers neither probe is suspected and notified. If
 //! it does not refute the suspicion in time, it is declared dead. Two parts come from Lifeguard (Dadgar,
 //! Phillips, Currey: "Lifeguard: Local Health Awareness for More Accurate Failure Detection", 2018): the
-//! buddy system (a suspect is notified first) and local health awareness: a process that was frozen does
-//! not count that time, and gives its own suspicions more time soon after.
+//! buddy system (a suspect is notified first) and local health awareness. For the latter, a proxy whose timers run
+//! very late concludes that it was *frozen*. It postpones its deadlines, and for a while gives suspects more time.
 //!
 //! Differences from foca:
 //! - A proxy whose **profile changes** (it starts to drain, for example) becomes a new identity with the
@@ -53,7 +53,7 @@
 //!
 //! Members trust each other: the holder of a proxy's certificate can send false reports about others.
 //! These range from false suspicions, which are refuted, to a later start of another proxy's name, which
-//! silences that proxy. It can exceed no limit and do no other harm.
+//! silences that proxy. It cannot make a proxy exceed its limits, or do any other harm.
 //!
 //! # Use
 //!
@@ -62,8 +62,8 @@
 //!   [`next_wake`](Membership::next_wake).
 //! - Drop a datagram for a proxy to which it has no connection.
 //! - Connect to most other proxies. A proxy with few connections is wrongly suspected more often.
-//! - Handle a restart of a peer ([`Event::Changed`] with a higher epoch). The old connection belongs to the earlier
-//!   start, so notify the peer on it as for [`PeerAdmission::Older`].
+//! - Handle a restart of a peer ([`Event::Changed`] with a higher epoch). The earlier process may still be running, so
+//!   send it the new epoch on the old connection, as for [`PeerAdmission::Older`]. It then stops sending gossip.
 
 mod engine;
 mod outbox;
@@ -140,8 +140,8 @@ pub struct Membership {
     own: Arc<Profile>,
     /// The head of this proxy's routes, which each packet carries.
     own_head: Option<RoutesHead>,
-    /// The revision and incarnation in foca's last packet. The packets that this module creates itself repeat that
-    /// incarnation.
+    /// This proxy's revision and incarnation in foca's last packet. Packets that bypass foca must state the incarnation
+    /// too. They use this one, or 0 if the revision has changed since.
     incarnation: (u32, u16),
     engine: Engine,
     timers: Timers,
@@ -308,13 +308,14 @@ impl Membership {
         }
     }
 
-    /// Handles a peer's report that it considers this proxy dead, at this epoch and revision.
+    /// Handles a peer's report that it considers this proxy dead, at this epoch and revision. The first matching row
+    /// applies:
     ///
     /// | the report has | this proxy |
     /// |---|---|
     /// | a higher epoch | is superseded |
-    /// | the same epoch, and the same or a higher revision | rejoins with a revision above the reported one |
     /// | the same epoch and a higher revision, after too many such reports | yields its name to the clone |
+    /// | the same epoch, and the same or a higher revision | rejoins with a revision above the reported one |
     /// | an earlier epoch or revision | ignores the report, which is out of date |
     pub fn taken_for_dead(&mut self, now: Time, epoch: u64, revision: u32) {
         self.tick(now);
@@ -494,8 +495,8 @@ impl Membership {
 
             self.sync_view();
             for (timer, after) in effects.timers {
-                // foca requests a timer for a single member when this proxy's probe of it has failed, and reports that
-                // failure in no other way. `start` returns such a timer instead of storing it.
+                // `start` stores most timers, but returns those that concern one member, because the view keeps these
+                // deadlines itself. A request for a suspicion's timer is foca's only sign that a probe has failed.
                 if let Some(timer) = self.timers.start(self.now + after, timer) {
                     self.probe_failed(timer);
                 }

@@ -10,10 +10,10 @@
 //! | dial | value in `Pool::dials` | backoff |
 //! |---|---|---|
 //! | *directed* to one proxy | the proxy's name | the cooldown of that proxy |
-//! | to a configured address, which may lead to any proxy | `None` | `configured_failures` or `duplicates` |
+//! | to a configured address | `None` | `configured_failures` after a failure, `duplicates` after a duplicate |
 //!
-//! A configured address is often a load balancer. A dial to it is a *duplicate* if it reaches a proxy that is already
-//! connected or is not needed.
+//! A configured address is often a load balancer, and may lead to any proxy. A dial to it is a *duplicate* if it
+//! reaches a proxy that is already connected or is not needed.
 //!
 //! Either kind of dial can belong to a [move](super::rebalance): one extra dial, to replace a working connection by one
 //! to a proxy that this agent ranks higher.
@@ -47,6 +47,7 @@ impl Pool {
         let is_move = self.is_move(lease);
         let is_accepted = self.accepts(lease, &proxy);
         let connection = PooledConnection {
+            // `record_reached` updates the list of known proxies, and returns whether this one is listed as draining.
             draining: self.record_reached(now, &reached),
             reached,
             since: now,
@@ -100,13 +101,14 @@ impl Pool {
             None => {
                 self.configured_failures.lift();
                 if self.is_desired(&proxy) {
-                    // The address has led to a missing proxy, which ends a series of duplicates. `misses` is the length
-                    // of that series.
+                    // The address has led to a desired proxy that had no connection. Reset the backoff for duplicates,
+                    // and `misses`, which counts the duplicates in a row.
                     self.duplicates.reset();
                     self.misses = Some(0);
                     if has_other_connections {
-                        // The agent is reachable already, so its next dial there waits for the *spread*, the time over
-                        // which the proxies want a fleet's dials to arrive.
+                        // The agent is reachable already, so its next dial there can wait for the *spread*, the time
+                        // over which the proxies want a fleet's dials to arrive. This dial was no duplicate:
+                        // `duplicates` only serves as the timer.
                         self.duplicates.wait_until(now + self.spread);
                     }
                 } else if has_other_connections {
@@ -158,8 +160,8 @@ impl Pool {
         }
 
         // A *silent* connection is one whose packets are no longer acknowledged. The pool already treats it as lost, so
-        // no backoff starts now. `record_lost` remembers the proxy for later probes, and `record_setback` delays moves
-        // to it.
+        // no backoff starts now. `record_lost` remembers the proxy, so that the pool can test later whether it answers
+        // again. `record_setback` delays moves to it.
         if let Some(connection) = self.silent.remove(&lease) {
             self.record_lost(now, &connection);
             let reached = &connection.reached;

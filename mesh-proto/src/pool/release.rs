@@ -9,6 +9,7 @@
 //! | *settled* | a connection that has been open for a few seconds |
 //! | *generation* | the rollout number of a *group*, which is one deployment of proxies |
 //! | *desired* | a proxy that is alive and has the newest generation of its group |
+//! | *wanted* | the number of connections to keep: one per desired proxy, up to the configured count if there is one |
 //! | *claim* | the [tracker](crate::tracker)'s record of which connection is the agent's one connection to a proxy |
 //! | *lease* | the tracker's permit for one connection. Its id identifies the connection |
 //! | *move* | one connection more than wanted, which the pool opens to [rebalance](super::rebalance) |
@@ -23,7 +24,8 @@ use crate::tracker::LeaseId;
 use super::{Action, Pool, PooledConnection};
 
 labels! {
-    /// Why a connection is released: the proxy is notified, and the connection closed after its last stream.
+    /// Why a connection is released. The driver notifies the proxy, and closes the connection after its last stream.
+    /// Streams that outlast `drain_deadline` are cut, unless the reason is [`Self::Surplus`].
     #[derive(Debug, Clone, Copy, PartialEq, Eq)]
     pub enum ReleaseReason {
         /// The agent has a connection to a newer start of the same proxy, so this one is dead.
@@ -97,7 +99,7 @@ impl Pool {
             .find(|(lease, _)| self.tracker.claimed_by(*lease).is_none())
             .map(|(lease, connection)| {
                 if connection.is_replaced {
-                    // It was silent, but works again. As surplus, it may keep its streams without a deadline.
+                    // It was silent, but works again. `Stale` would cut its streams at `drain_deadline`.
                     (lease, ReleaseReason::Surplus)
                 } else {
                     (lease, ReleaseReason::Stale)
@@ -105,9 +107,10 @@ impl Pool {
             })
     }
 
-    /// Finds a connection to a draining proxy, once the wanted number of other connections have settled. Those must
-    /// lead to desired proxies, unless [these may be out of reach](Self::allows_stand_ins). Proxies of older
-    /// generations, the *stand-ins*, then count too.
+    /// Finds a connection to a draining proxy, once the wanted number of other connections have settled.
+    ///
+    /// Normally only connections to desired proxies count. If a desired proxy has failed, or none can be dialled
+    /// directly, connections to live proxies of older generations count too. Those proxies are the *stand-ins*.
     fn find_drained(&self) -> Option<(LeaseId, ReleaseReason)> {
         let (lease, _) = self.in_use().find(|(_, connection)| connection.draining)?;
         let has_stand_ins = || {
@@ -135,8 +138,8 @@ impl Pool {
 
     /// Finds the worst connection, if more desired proxies are connected than wanted.
     ///
-    /// The known proxies must have been stable for a while, unless a [move](super::rebalance) to a better proxy has
-    /// opened the extra connection.
+    /// This waits until the known proxies and the wanted number have not changed for a while (since `view_changed`).
+    /// There is no such wait if a [move](super::rebalance) has opened the extra connection (`has_moved`).
     fn find_surplus(&self, now: Time) -> Option<(LeaseId, ReleaseReason)> {
         let want = self.tracker.want();
         let is_due = self.has_moved() || now >= self.view_changed + self.limits.stable;

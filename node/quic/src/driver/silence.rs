@@ -2,8 +2,9 @@
 //!
 //! QUIC notices a failed path only at its idle timeout, which is too late to move traffic to another connection. So the
 //! driver sends *probes*, packets that the peer must acknowledge. The *watch*, a state machine in
-//! [`mesh_proto::silence`], decides when. It also has an idle timeout of its own, which ends the connection one
-//! keepalive interval before QUIC's timer would.
+//! [`mesh_proto::silence`], decides when. The watch also enforces the idle timeout, counted from the last received
+//! packet. QUIC's own timer fires one keepalive interval later, because sending the first keepalive restarts it
+//! (RFC 9000, section 10.1).
 //!
 //! | word | meaning |
 //! |---|---|
@@ -79,8 +80,8 @@ impl Silence {
     /// Records that packets have arrived, after quinn-proto has handled them. If they hold an answer or have closed the
     /// connection (`is_closed`), a silence ends.
     ///
-    /// The packets may be forged. That postpones only the watch's idle timeout, and QUIC's own still ends the
-    /// connection.
+    /// This is also called for forged packets, which quinn-proto has discarded. They can postpone the watch's idle
+    /// timeout, but not QUIC's own, so they cannot keep a dead connection open.
     pub(super) fn received(&mut self, now: Instant, is_closed: bool, changed: &Notify) {
         let acknowledged = self.acks.take();
         if acknowledged != Acknowledged::Nothing {
@@ -98,6 +99,7 @@ impl Silence {
             return;
         }
 
+        // A close is handled like an answer, so that tasks stop waiting for the path.
         self.answered_at = now;
         if let Some((watch, now)) = self.watch_at(now) {
             watch.received(now);
@@ -210,9 +212,8 @@ impl Connection {
         let watch = SilenceWatch::new(Time::ZERO, timers.keepalive, idle_timeout);
 
         state.silence.start = self.shared().now();
-        // A full-size datagram of the handshake holds several small packets, which are acknowledged one by one. The
-        // datagram would therefore seem to be missing, and no acknowledgement of a small packet would count as an
-        // answer.
+        // `acks` still waits for a full-size acknowledgement of the handshake's datagrams. None will arrive, because
+        // the peer has acknowledged the small packets inside them. Without this reset, the path would seem narrow.
         state.silence.acks.forget_full_size();
         state.silence.watch = state.ended.is_none().then_some(watch);
         drop(state);

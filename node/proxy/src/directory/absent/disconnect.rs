@@ -28,13 +28,14 @@ pub(super) const REFRESH_INTERVAL: Duration = Duration::from_secs(3600);
 pub(crate) enum DisconnectCause {
     /// A connection ended for this reason.
     Connection(DisconnectReason),
-    /// The agent left the peer that held it, which knows the reason.
+    /// A peer has removed its route to the agent. Only that peer knows why the connection ended.
     AtPeer,
-    /// The peer that held it has left or is down.
+    /// The agent was connected only to a peer, and that peer has left the mesh or is down.
     WithPeer,
     /// The agent has tried to connect with an expired certificate.
     Expired,
-    /// The agent was still connected when the proxy that made the record stopped.
+    /// The agent was still connected when the proxy that made the record stopped. A running proxy writes this record to
+    /// `agents.json` in advance for each connected agent, so that it also exists after a crash.
     ProxyStopped,
     /// An operator has removed the agent from the list. This record keeps a peer's copy from bringing it back.
     Forgotten,
@@ -167,9 +168,10 @@ impl Disconnect {
     /// disconnect:
     ///
     /// - The earlier record has the details of the connection, and the later one is *hearsay*: its proxy only saw the
-    ///   agent at a peer. The earlier record wins.
-    /// - The earlier record is an operator's removal, and the later one follows within [`LATE_REPORT_WINDOW`]. The
-    ///   removal wins.
+    ///   agent at a peer. The earlier record wins if they are within [`LATE_REPORT_WINDOW`].
+    /// - As above, but the earlier cause is [`DisconnectCause::ProxyStopped`]. The window is then longer by
+    ///   [`REFRESH_INTERVAL`], and the earlier record takes the time of the later one.
+    /// - The earlier record is an operator's removal. It wins if they are within [`LATE_REPORT_WINDOW`].
     pub(super) fn merge(self, other: Self) -> Self {
         let gap = Duration::from_secs(self.seen.abs_diff(other.seen));
         let (earlier, later) = if other.seen <= self.seen {
@@ -181,8 +183,8 @@ impl Disconnect {
         // Only a proxy that has seen the agent itself knows when its certificate ends.
         let is_hearsay = later.certificate_end.is_none() && !later.is_forgotten();
         let only_earlier_has_details = is_hearsay && earlier.connection.is_some();
-        // A proxy that has crashed may have last written its `ProxyStopped` record `REFRESH_INTERVAL` before the crash.
-        // So a much later record can describe the same disconnect, and has the more accurate time.
+        // After a crash, a `ProxyStopped` record has the time of the last write of `agents.json`, which can be
+        // `REFRESH_INTERVAL` too early. A peer's record of the same disconnect has the more accurate time.
         if only_earlier_has_details
             && earlier.cause == DisconnectCause::ProxyStopped
             && gap < REFRESH_INTERVAL + LATE_REPORT_WINDOW
