@@ -201,6 +201,12 @@ impl Membership {
             }
             accepted.push(member);
         }
+
+        // A later update may have evicted the subject of an earlier one, which would bring that member back.
+        accepted.retain(|member| {
+            let name = &member.id().key.name;
+            self.view.contains_key(name) || new.contains(name)
+        });
         accepted
     }
 

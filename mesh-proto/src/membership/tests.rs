@@ -442,6 +442,29 @@ fn packets_from_a_suspect_extend_its_deadline_up_to_a_limit() {
 }
 
 #[test]
+fn an_update_does_not_bring_back_a_member_that_made_room() {
+    let mut membership = membership();
+    let mut report = |updates| {
+        receive(
+            &mut membership,
+            &gossip(profile("a", 1, 0), GossipKind::Ping, updates),
+        )
+        .unwrap();
+        drain(&mut membership, 100);
+    };
+    report(vec![
+        update(profile("c", 1, 0), 0, MemberState::Alive),
+        update(profile("dead", 1, 0), 0, MemberState::Down),
+    ]);
+    report(vec![
+        update(profile("dead", 2, 0), 0, MemberState::Alive),
+        update(profile("new", 1, 0), 0, MemberState::Alive),
+    ]);
+    let names: Vec<&str> = membership.view.keys().map(NodeName::as_str).collect();
+    assert_eq!(names, ["a", "b", "c", "new"]);
+}
+
+#[test]
 fn settings_out_of_range_are_corrected() {
     let zero = Settings {
         probe_period: Duration::ZERO,
