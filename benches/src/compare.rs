@@ -3,6 +3,7 @@
 pub(crate) mod distance;
 mod https;
 pub(crate) mod interactive;
+pub(crate) mod over;
 mod peers;
 pub(crate) mod phases;
 pub(crate) mod times;
@@ -17,6 +18,7 @@ use clap::builder::PossibleValuesParser;
 use clap::{Args, ValueEnum};
 use tokio::signal::unix::{SignalKind, signal};
 
+use self::over::Over;
 use self::peers::Peer;
 use self::phases::Bench;
 use self::times::Times;
@@ -46,6 +48,10 @@ pub(crate) struct CompareArgs {
     /// Measures only these cases of the loads `distance` and `https`.
     #[arg(long, value_delimiter = ',', value_name = "CASE,…", value_parser = case_names())]
     cases: Vec<String>,
+    /// The path between the two processes of each subject, for the loads `bulk`, `latency`, `connections`, `stalled`
+    /// and `https`.
+    #[arg(long, value_enum, value_name = "PATH", default_value_t = Over::Loopback)]
+    over: Over,
     /// The duration of each measurement of the loads `distance`, `https` and `interactive`, without its warm-up.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=3600))]
     seconds: Option<u64>,
@@ -141,6 +147,17 @@ impl CompareArgs {
         }
     }
 
+    /// The other builds of `node`, over a WebSocket with and without TLS. Only `--subject` selects them.
+    fn websocket_peers(&self) -> impl Iterator<Item = Node> {
+        let builds = self.peer.iter().filter_map(|peer| peer.node(&self.set));
+        builds
+            .flat_map(|build| {
+                [Node::websocket(&self.set), Node::plain_websocket(&self.set)]
+                    .map(|node| node.with_build_of(&build))
+            })
+            .filter(|node| self.subject.iter().any(|wanted| wanted == node.name()))
+    }
+
     /// The selected ones of `node` with packets of 1500 bytes, and of the peers.
     fn tunnels(&self) -> Vec<Box<dyn Subject>> {
         let mut subjects: Vec<Box<dyn Subject>> = vec![Box::new(Node::mtu_1500(&self.set))];
@@ -198,8 +215,13 @@ async fn measure(args: &CompareArgs, machine: Machine) -> anyhow::Result<Report>
         Box::new(Node::mtu_1500(&args.set)),
         Box::new(Node::new(&args.set)),
         Box::new(Node::websocket(&args.set)),
+        Box::new(Node::plain_websocket(&args.set)),
     ];
     subjects.extend(args.peer.iter().filter_map(|peer| peer.subject(&args.set)));
+    subjects.extend(
+        args.websocket_peers()
+            .map(|node| Box::new(node) as Box<dyn Subject>),
+    );
     subjects.retain(|subject| args.wants_subject(subject.name()));
     let mut bench = Bench {
         report: Report::new(machine, &baseline, args.quick, &args.set),
@@ -210,12 +232,25 @@ async fn measure(args: &CompareArgs, machine: Machine) -> anyhow::Result<Report>
     let has_distance = args.admits(Load::Distance, distance::requirements(), &mut bench.report)?;
     let has_https = args.admits(Load::Https, https::requirements(), &mut bench.report)?;
 
-    bench.rounds(args, &subjects).await?;
+    let path = args.over.open()?;
+    if let Some(over) = args
+        .over
+        .to_possible_value()
+        .filter(|_| args.over != Over::Loopback)
+    {
+        bench
+            .report
+            .note(format!("Measured with --over {}.", over.get_name()));
+    }
+    bench.rounds(args, &subjects, &path).await?;
+    if has_https {
+        bench.https(args, &path).await;
+    }
+    // Some of the other loads create links of their own.
+    drop(path);
+
     if args.wants(Load::Interactive) {
         bench.interactive(args).await?;
-    }
-    if has_https {
-        bench.https(args).await;
     }
     if has_distance {
         bench.distance(args).await;

@@ -1,9 +1,11 @@
 //! A link of the simulator, applied to real packets.
 //!
 //! [`Wire`] holds the packets of one direction. [`tun`] has two of them between two network namespaces, and [`udp`]
-//! between two sockets.
+//! between two sockets. [`frames`] is a link of the kernel instead.
 
+pub(crate) mod frames;
 pub(crate) mod health;
+pub(crate) mod namespace;
 pub(crate) mod tun;
 pub(crate) mod udp;
 

@@ -12,10 +12,10 @@ pub(crate) mod node;
 pub(crate) mod rathole;
 pub(crate) mod relay;
 
-use std::cell::Cell;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
 use std::path::Path;
 use std::process::Command;
+use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
@@ -24,6 +24,7 @@ use tempfile::TempDir;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
+use crate::link::namespace::{ENTRY, FAR, NEAR};
 use crate::link::udp::UdpLink;
 use crate::loads::udp::Flow;
 use crate::process::Process;
@@ -61,8 +62,6 @@ pub(crate) struct Place {
     pub(crate) namespaces: Option<[String; 2]>,
     /// A simulated link between the processes, for subjects that support one.
     pub(crate) udp_link: Option<Link>,
-    /// The next port to use in a namespace, where all are free.
-    next_port: Cell<u16>,
 }
 
 impl Place {
@@ -77,7 +76,6 @@ impl Place {
             is_udp: false,
             namespaces: None,
             udp_link: None,
-            next_port: Cell::new(20_000),
         }
     }
 
@@ -94,30 +92,25 @@ impl Place {
         Ok(self)
     }
 
-    /// Each process in its own namespace. `entry`, `near` and `far` are addresses in them.
-    pub(crate) fn apart(
-        [entry, near, far]: [Ipv4Addr; 3],
-        target: SocketAddr,
-        namespaces: [String; 2],
-    ) -> Self {
+    /// Each process in its own namespace, at one end of a link.
+    pub(crate) fn apart(target: SocketAddr, namespaces: [String; 2]) -> Self {
         Self {
-            entry: entry.into(),
-            near: near.into(),
-            far: far.into(),
+            entry: ENTRY.into(),
+            near: NEAR.into(),
+            far: FAR.into(),
             target,
             is_udp: false,
             namespaces: Some(namespaces),
             udp_link: None,
-            next_port: Cell::new(20_000),
         }
     }
 
     /// Returns a port that is free for TCP and UDP.
     pub(crate) fn port(&self) -> anyhow::Result<u16> {
         if self.namespaces.is_some() {
-            let port = self.next_port.get();
-            self.next_port.set(port + 1);
-            return Ok(port);
+            // Only subjects use the ports of a namespace.
+            static USED: AtomicU16 = AtomicU16::new(0);
+            return Ok(20_000 + USED.fetch_add(1, Ordering::Relaxed) % 10_000);
         }
         for _ in 0..100 {
             let port = TcpListener::bind((self.entry, 0))?.local_addr()?.port();

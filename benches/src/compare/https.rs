@@ -1,8 +1,10 @@
 //! HTTPS requests through a site, for each front in turn.
 
 use super::CompareArgs;
+use super::over::OpenPath;
 use super::phases::Bench;
 use crate::loads::https::{CASES, Case, h2load};
+use crate::subjects::Subject as _;
 use crate::subjects::fronts::{Front, RunningFront};
 use crate::subjects::nginx;
 use crate::subjects::node::Node;
@@ -13,13 +15,18 @@ pub(super) fn requirements() -> anyhow::Result<()> {
 }
 
 impl Bench {
-    pub(super) async fn https(&mut self, args: &CompareArgs) {
+    pub(super) async fn https(&mut self, args: &CompareArgs, path: &OpenPath) {
         let mut fronts = vec![Front::Node(Node::mtu_1500(&args.set))];
         for peer in &args.peer {
             fronts.extend(peer.node(&args.set).map(Front::Node));
             fronts.extend(peer.haproxy().map(Front::Haproxy));
             fronts.extend(peer.rathole().map(Front::NginxRathole));
         }
+        let websockets = [Node::websocket(&args.set), Node::plain_websocket(&args.set)];
+        let selected = websockets
+            .into_iter()
+            .filter(|node| args.subject.iter().any(|wanted| wanted == node.name()));
+        fronts.extend(selected.chain(args.websocket_peers()).map(Front::Node));
         fronts.push(Front::TwoNginx);
         fronts.retain(|front| args.wants_subject(front.name()));
         if let Some(threads) = args.front_threads {
@@ -27,12 +34,18 @@ impl Bench {
                 .note(format!("Threads of each HTTPS front: {threads}."));
         }
         for case in CASES.iter().filter(|case| args.wants_case(case.name)) {
-            self.https_case(args, case, &fronts).await;
+            self.https_case(args, case, &fronts, path).await;
         }
     }
 
     /// Each case has new processes, so that it does not inherit the connections of another.
-    async fn https_case(&mut self, args: &CompareArgs, case: &Case, fronts: &[Front]) {
+    async fn https_case(
+        &mut self,
+        args: &CompareArgs,
+        case: &Case,
+        fronts: &[Front],
+        path: &OpenPath,
+    ) {
         let threads = args.front_threads.map(usize::from);
         let mut running = Vec::new();
         for front in fronts {
@@ -43,7 +56,7 @@ impl Bench {
                 ));
                 continue;
             }
-            match RunningFront::start(front, case, threads).await {
+            match RunningFront::start(front, case, threads, path).await {
                 Ok(started) => running.push((front.name(), started)),
                 Err(error) => self.report.abort(front.name(), case.name, error),
             }

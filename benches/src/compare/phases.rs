@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::Context as _;
 use mesh_harness::sim::Link;
 
+use super::over::OpenPath;
 use super::times::Times;
 use super::{CompareArgs, Load};
 use crate::link::tun::TunLink;
@@ -59,12 +60,13 @@ impl Bench {
         &mut self,
         args: &CompareArgs,
         subjects: &[Box<dyn Subject>],
+        path: &OpenPath,
     ) -> anyhow::Result<()> {
         let loads = [Load::Bulk, Load::Latency, Load::Connections, Load::Stalled];
         if subjects.is_empty() || !loads.iter().any(|load| args.wants(*load)) {
             return Ok(());
         }
-        let place = self.loopback();
+        let place = path.place(self.service.listen((path.service_ip(), 0).into())?);
         let mut running = Vec::new();
         for subject in subjects {
             running.push((subject.name(), Running::start(&**subject, &place).await?));
@@ -242,13 +244,14 @@ impl Bench {
         let count = args.agents.unwrap_or(self.times.idle_agents);
         let mut nodes = vec![Node::mtu_1500(&[]), Node::new(&[]), Node::websocket(&[])];
         nodes.extend(args.peer.iter().filter_map(|peer| peer.node(&[])));
+        nodes.extend(args.websocket_peers());
         for node in &nodes {
             let name = node.name();
             if !args.wants_subject(name) {
                 continue;
             }
             let mut fleet = Fleet::start(&node.binary()?, node.quic()).await?;
-            fleet.is_websocket = name == WEBSOCKET;
+            fleet.is_websocket = node.is_websocket();
             let before = resident_bytes(fleet.proxy.id())?;
             let time = fleet.connect(count).await?;
             tokio::time::sleep(Duration::from_secs(1)).await;
@@ -299,7 +302,11 @@ impl Bench {
                 WEBSOCKET.into(),
                 "cubic",
             ));
-            for subject in args.peer.iter().filter_map(|peer| peer.subject(&args.set)) {
+            let builds = args
+                .websocket_peers()
+                .map(|node| Box::new(node) as Box<dyn Subject>);
+            let peers = args.peer.iter().filter_map(|peer| peer.subject(&args.set));
+            for subject in peers.chain(builds) {
                 let name = subject.name().to_owned();
                 subjects.push((subject, name, "cubic"));
             }

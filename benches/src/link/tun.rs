@@ -7,7 +7,6 @@
 use std::net::Ipv4Addr;
 use std::process::Command;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -17,6 +16,7 @@ use parking_lot::Mutex;
 use tokio::runtime::Runtime;
 use tokio_tun::Tun;
 
+use super::namespace::{FAR, NEAR, Namespace};
 use super::{Wire, WireCounts};
 use crate::machine::Machine;
 use crate::process::run;
@@ -26,14 +26,6 @@ pub(crate) const MTU: usize = 1500;
 
 /// The most packets that are read from a device before others are delivered.
 const BATCH_PACKETS: usize = 64;
-
-/// The address at which users enter the near namespace.
-pub(crate) const ENTRY: Ipv4Addr = Ipv4Addr::new(10, 98, 1, 2);
-/// The addresses of the link's ends.
-pub(crate) const NEAR: Ipv4Addr = Ipv4Addr::new(10, 99, 0, 1);
-pub(crate) const FAR: Ipv4Addr = Ipv4Addr::new(10, 99, 0, 2);
-/// The address of the service for the far namespace.
-pub(crate) const SERVICE: Ipv4Addr = Ipv4Addr::new(10, 98, 2, 1);
 
 /// Two namespaces and the link between them. Dropping it deletes both.
 #[derive(Debug)]
@@ -58,10 +50,8 @@ impl TunLink {
             link: Mutex::new(link),
             counts: Mutex::default(),
         });
-        let mut namespaces = [Namespace::new("near")?, Namespace::new("far")?];
-        let [near, far] = &mut namespaces;
-        near.join(Ipv4Addr::new(10, 98, 1, 1), ENTRY)?;
-        far.join(SERVICE, Ipv4Addr::new(10, 98, 2, 2))?;
+        let namespaces = Namespace::pair()?;
+        let [near, far] = &namespaces;
         // One thread is sufficient for 45,000 packets per second in each direction.
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)
@@ -180,43 +170,7 @@ async fn forward(from: Arc<Tun>, to: Arc<Tun>, direction: usize, shared: Arc<Sha
     }
 }
 
-/// A network namespace. Dropping it deletes the namespace.
-#[derive(Debug)]
-struct Namespace {
-    name: String,
-    number: u32,
-    /// The local end of the veth pair that leads into the namespace.
-    veth: Option<String>,
-}
-
 impl Namespace {
-    fn new(role: &str) -> anyhow::Result<Self> {
-        static NEXT: AtomicU32 = AtomicU32::new(0);
-        let number = NEXT.fetch_add(1, Ordering::Relaxed);
-        let name = format!("mesh-benches-{}-{number}-{role}", std::process::id());
-        run(Command::new("ip").args(["netns", "add", &name]))?;
-        let namespace = Self {
-            name,
-            number,
-            veth: None,
-        };
-        namespace.ip(&["link", "set", "lo", "up"])?;
-        Ok(namespace)
-    }
-
-    /// Connects the namespace to that of this process, with an address on each side.
-    fn join(&mut self, here: Ipv4Addr, there: Ipv4Addr) -> anyhow::Result<()> {
-        let veth = format!("mb{}v{}", std::process::id(), self.number);
-        run(Command::new("ip")
-            .args(["link", "add", &veth, "type", "veth", "peer", "name", "user"])
-            .args(["netns", &self.name]))?;
-        self.veth = Some(veth.clone());
-        run(Command::new("ip").args(["addr", "add", &format!("{here}/24"), "dev", &veth]))?;
-        run(Command::new("ip").args(["link", "set", &veth, "up"]))?;
-        self.ip(&["addr", "add", &format!("{there}/24"), "dev", "user"])?;
-        self.ip(&["link", "set", "user", "up"])
-    }
-
     /// Creates a TUN device in the namespace. This process reads and writes its packets.
     fn tun(&self, address: Ipv4Addr, peer: Ipv4Addr, congestion: &str) -> anyhow::Result<Tun> {
         let name = self.tun_name();
@@ -247,24 +201,5 @@ impl Namespace {
 
     fn tun_name(&self) -> String {
         format!("mb{}t{}", std::process::id(), self.number)
-    }
-
-    fn ip(&self, args: &[&str]) -> anyhow::Result<()> {
-        run(Command::new("ip").args(["-n", &self.name]).args(args))
-    }
-}
-
-impl Drop for Namespace {
-    fn drop(&mut self) {
-        // The kernel deletes the interfaces of a namespace some time later. Until then, the address of the local end
-        // would be unreachable.
-        if let Some(veth) = self.veth.take()
-            && let Err(error) = run(Command::new("ip").args(["link", "del", &veth]))
-        {
-            eprintln!("could not delete a network interface: {error:#}");
-        }
-        if let Err(error) = run(Command::new("ip").args(["netns", "del", &self.name])) {
-            eprintln!("could not delete a network namespace: {error:#}");
-        }
     }
 }

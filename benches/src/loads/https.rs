@@ -127,6 +127,7 @@ impl Served {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::compare::over::OpenPath;
     use crate::subjects::fronts::Front;
 
     #[test]
@@ -154,7 +155,7 @@ mod tests {
     #[tokio::test]
     async fn requests_reach_all_sites_and_an_unknown_site_is_an_error() {
         let case = Case::own("test", 2, 3);
-        let mut front = RunningFront::start(&Front::TwoNginx, &case, Some(2))
+        let mut front = RunningFront::start(&Front::TwoNginx, &case, Some(2), &OpenPath::Loopback)
             .await
             .unwrap();
         let clients = Clients::start(&front, &case).await.unwrap();

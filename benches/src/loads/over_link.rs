@@ -7,7 +7,8 @@ use mesh_harness::sim::Link;
 use super::bulk::{Bulk, Direction};
 use super::latency;
 use crate::compare::times::Times;
-use crate::link::tun::{self, TunLink};
+use crate::link::namespace::SERVICE;
+use crate::link::tun::TunLink;
 use crate::service::Service;
 use crate::subjects::{Place, Running, Subject};
 
@@ -60,10 +61,6 @@ impl Over<'_> {
 /// The place of a subject on both ends of a link, with the service behind the far end.
 pub(crate) fn between(link: &TunLink, service: &Service) -> anyhow::Result<Place> {
     // The address exists as long as the namespaces do.
-    let target = service.listen((tun::SERVICE, 0).into())?;
-    Ok(Place::apart(
-        [tun::ENTRY, tun::NEAR, tun::FAR],
-        target,
-        link.namespaces(),
-    ))
+    let target = service.listen((SERVICE, 0).into())?;
+    Ok(Place::apart(target, link.namespaces()))
 }

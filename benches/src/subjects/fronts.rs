@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -17,6 +18,7 @@ use super::agents::Fleet;
 use super::node::Node;
 use super::rathole::Rathole;
 use super::{Place, START_PATIENCE, Subject as _, TRY_PATIENCE, Tunnel, haproxy, nginx};
+use crate::compare::over::OpenPath;
 use crate::loads::https::Case;
 use crate::loads::https::clients::Client;
 use crate::process::{CpuMeter, CpuUse, Process};
@@ -81,6 +83,7 @@ impl RunningFront {
         front: &Front,
         case: &Case,
         threads: Option<usize>,
+        path: &OpenPath,
     ) -> anyhow::Result<Self> {
         let temp = tempfile::Builder::new().prefix("mesh-benches-").tempdir()?;
         let dir = temp.path();
@@ -90,24 +93,48 @@ impl RunningFront {
             dir.join(format!("www{PATH}")),
             vec![b'x'; case.body_bytes()],
         )?;
-        let place = Place::loopback(Fleet::free_port()?);
-        let target = nginx::start(dir, "target", &nginx::target(place.target)).await?;
+        let place = path.place(SocketAddr::new(
+            path.service_ip(),
+            Fleet::free_port()?.port(),
+        ));
+        let binary = nginx::binary()?;
+        let target = nginx::start(
+            Command::new(&binary),
+            dir,
+            "target",
+            &nginx::target(place.target),
+        )
+        .await?;
         let workers = threads.unwrap_or(std::thread::available_parallelism()?.get());
         let (mut entry, mut near, far) = match front {
             Front::Node(node) => parts(start_node(node, case, threads, &place, dir)?),
             Front::NginxRathole(rathole) => parts(rathole.start(&place, dir)?),
-            Front::Haproxy(binary) => parts(haproxy::start(binary, place.target, workers, dir)?),
+            Front::Haproxy(binary) => parts(haproxy::start(binary, &place, workers, dir)?),
             Front::TwoNginx => {
-                let listen = Fleet::free_port()?;
-                let back = nginx::start(dir, "back", &nginx::back(listen, place.target)).await?;
+                let listen = SocketAddr::new(place.far, place.port()?);
+                let back = nginx::start(
+                    place.far_command(&binary),
+                    dir,
+                    "back",
+                    &nginx::back(listen, place.target),
+                )
+                .await?;
                 (listen, Vec::new(), back)
             }
         };
         if matches!(front, Front::NginxRathole(_) | Front::TwoNginx) {
-            let next = std::mem::replace(&mut entry, Fleet::free_port()?);
+            let next = std::mem::replace(&mut entry, SocketAddr::new(place.entry, place.port()?));
             let config = nginx::front(entry, case.sites, next, matches!(front, Front::TwoNginx));
             for worker in 0..workers {
-                near.push(nginx::start(dir, &format!("front-{worker}"), &config).await?);
+                near.push(
+                    nginx::start(
+                        place.near_command(&binary),
+                        dir,
+                        &format!("front-{worker}"),
+                        &config,
+                    )
+                    .await?,
+                );
             }
         }
         let mut running = Self {

@@ -6,9 +6,8 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;
 
-use super::Tunnel;
-use super::agents::Fleet;
 use super::fronts::site_name;
+use super::{Place, Tunnel};
 use crate::process::Process;
 
 /// The name of the subject.
@@ -20,12 +19,15 @@ const CONNECTIONS: usize = 16;
 /// Starts both processes. `dir` has the certificate of the sites.
 pub(super) fn start(
     binary: &Path,
-    target: SocketAddr,
+    place: &Place,
     threads: usize,
     dir: &Path,
 ) -> anyhow::Result<Tunnel> {
     fs::copy(dir.join("web.key"), dir.join("web.pem.key"))?;
-    let (entry, middle, name) = (Fleet::free_port()?, Fleet::free_port()?, site_name(0));
+    let entry = SocketAddr::new(place.entry, place.port()?);
+    let middle = SocketAddr::new(place.near, place.port()?);
+    let target = place.target;
+    let name = site_name(0);
     let front = format!(
         "frontend sites
             bind {entry} ssl crt web.pem alpn h2,http/1.1
@@ -48,7 +50,7 @@ pub(super) fn start(
         backend target
             server web {target}"
     );
-    let start = |name: &str, threads: usize, sections: &str| {
+    let start = |mut command: Command, name: &str, threads: usize, sections: &str| {
         let file = format!("{name}.cfg");
         let config = format!(
             "global
@@ -66,13 +68,15 @@ pub(super) fn start(
             {sections}\n"
         );
         fs::write(dir.join(&file), config)?;
-        let mut command = Command::new(binary);
         command.args(["-db", "-f", &file]);
         Process::start(command, dir, name)
     };
     Ok(Tunnel {
         entry,
-        processes: [start("front", threads, &front)?, start("back", 1, &back)?],
+        processes: [
+            start(place.near_command(binary), "front", threads, &front)?,
+            start(place.far_command(binary), "back", 1, &back)?,
+        ],
         _link: None,
     })
 }

@@ -77,8 +77,13 @@ fn upstream(next: SocketAddr) -> String {
     format!("{PROXY} upstream next {{ server {next} max_fails=0; keepalive 8192; {KEEPALIVE} }}")
 }
 
-/// Starts one worker with this content of the section `http`, and waits until it listens.
-pub(super) async fn start(dir: &Path, name: &str, http: &str) -> anyhow::Result<Process> {
+/// Starts one worker by `command`, with this content of the section `http`, and waits until it listens.
+pub(super) async fn start(
+    mut command: Command,
+    dir: &Path,
+    name: &str,
+    http: &str,
+) -> anyhow::Result<Process> {
     let temp = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
         .map(|kind| format!("{kind}_temp_path temp;"))
         .concat();
@@ -91,7 +96,6 @@ pub(super) async fn start(dir: &Path, name: &str, http: &str) -> anyhow::Result<
             http {{ {temp} {KEEPALIVE}\n{http}\n}}\n"
         ),
     )?;
-    let mut command = Command::new(binary()?);
     command
         .args(["-e", "stderr", "-p"])
         .arg(dir)

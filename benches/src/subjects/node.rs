@@ -17,6 +17,9 @@ use crate::process::{Process, run};
 /// The name of the subject that uses the WebSocket transport.
 pub(crate) const WEBSOCKET: &str = "node, WebSocket";
 
+/// The line of `[quic]` that selects that transport.
+const WEBSOCKET_ONLY: &str = "transport = \"websocket\"\n";
+
 /// The name of the subject with packets of 1500 bytes.
 pub(crate) const NODE_1500: &str = "node, MTU 1500";
 
@@ -42,6 +45,8 @@ pub(crate) struct Node {
     settings: Vec<String>,
     /// Another binary than the one in the directory of this program.
     binary: Option<PathBuf>,
+    /// What precedes the address that the agent dials, if that is a URL.
+    scheme: &'static str,
 }
 
 impl Node {
@@ -55,6 +60,7 @@ impl Node {
             quic_port: None,
             settings: settings.to_vec(),
             binary: None,
+            scheme: "",
         }
     }
 
@@ -68,8 +74,30 @@ impl Node {
     /// With QUIC's packets in a WebSocket.
     pub(crate) fn websocket(settings: &[String]) -> Self {
         let mut node = Self::new(settings).called(WEBSOCKET);
-        node.quic.push_str("transport = \"websocket\"\n");
+        node.quic.push_str(WEBSOCKET_ONLY);
         node
+    }
+
+    /// With a WebSocket that has no TLS around it, as behind a load balancer that ends TLS.
+    pub(crate) fn plain_websocket(settings: &[String]) -> Self {
+        Self {
+            scheme: "http://",
+            ..Self::websocket(settings).called("node, WebSocket without TLS")
+        }
+    }
+
+    /// This subject with the binary of `build`, whose name replaces "node" in its own.
+    pub(crate) fn with_build_of(self, build: &Self) -> Self {
+        let label = build.name.trim_end_matches(", MTU 1500");
+        Self {
+            name: self.name.replacen("node", label, 1),
+            binary: build.binary.clone(),
+            ..self
+        }
+    }
+
+    pub(crate) fn is_websocket(&self) -> bool {
+        self.quic.contains(WEBSOCKET_ONLY)
     }
 
     /// Another build, with packets for a path MTU of 1500 bytes.
@@ -137,6 +165,7 @@ impl Node {
             .transpose()?;
         // The agent uses this address, and the proxy must also advertise it.
         let dialled = link.as_ref().map_or(quic, UdpLink::addr);
+        let scheme = self.scheme;
         let target = target(place);
         let connections_max = if place.is_udp { 100_000 } else { 20_000 };
         let line = |key: &str, value: Option<usize>| {
@@ -162,7 +191,7 @@ impl Node {
             dir.join("agent.toml"),
             format!(
                 "role = \"agent\"\n{AGENT_TLS}[quic]\n{limits}\
-                 [agent]\nproxies = [\"{dialled}\"]\nallow = [\"{target}\"]\n"
+                 [agent]\nproxies = [\"{scheme}{dialled}\"]\nallow = [\"{target}\"]\n"
             ),
         )?;
         let binary = self.binary()?;
