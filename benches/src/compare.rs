@@ -148,11 +148,11 @@ impl CompareArgs {
     }
 
     /// The other builds of `node`, over a WebSocket with and without TLS. Only `--subject` selects them.
-    fn websocket_peers(&self) -> impl Iterator<Item = Node> {
+    fn websocket_peers(&self, settings: &[String]) -> impl Iterator<Item = Node> {
         let builds = self.peer.iter().filter_map(|peer| peer.node(&self.set));
         builds
             .flat_map(|build| {
-                [Node::websocket(&self.set), Node::plain_websocket(&self.set)]
+                [Node::websocket(settings), Node::plain_websocket(settings)]
                     .map(|node| node.with_build_of(&build))
             })
             .filter(|node| self.subject.iter().any(|wanted| wanted == node.name()))
@@ -219,7 +219,7 @@ async fn measure(args: &CompareArgs, machine: Machine) -> anyhow::Result<Report>
     ];
     subjects.extend(args.peer.iter().filter_map(|peer| peer.subject(&args.set)));
     subjects.extend(
-        args.websocket_peers()
+        args.websocket_peers(&args.set)
             .map(|node| Box::new(node) as Box<dyn Subject>),
     );
     subjects.retain(|subject| args.wants_subject(subject.name()));

@@ -26,7 +26,11 @@ impl Bench {
         let selected = websockets
             .into_iter()
             .filter(|node| args.subject.iter().any(|wanted| wanted == node.name()));
-        fronts.extend(selected.chain(args.websocket_peers()).map(Front::Node));
+        fronts.extend(
+            selected
+                .chain(args.websocket_peers(&args.set))
+                .map(Front::Node),
+        );
         fronts.push(Front::TwoNginx);
         fronts.retain(|front| args.wants_subject(front.name()));
         if let Some(threads) = args.front_threads {

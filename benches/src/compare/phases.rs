@@ -244,7 +244,7 @@ impl Bench {
         let count = args.agents.unwrap_or(self.times.idle_agents);
         let mut nodes = vec![Node::mtu_1500(&[]), Node::new(&[]), Node::websocket(&[])];
         nodes.extend(args.peer.iter().filter_map(|peer| peer.node(&[])));
-        nodes.extend(args.websocket_peers());
+        nodes.extend(args.websocket_peers(&[]));
         for node in &nodes {
             let name = node.name();
             if !args.wants_subject(name) {
@@ -303,7 +303,7 @@ impl Bench {
                 "cubic",
             ));
             let builds = args
-                .websocket_peers()
+                .websocket_peers(&args.set)
                 .map(|node| Box::new(node) as Box<dyn Subject>);
             let peers = args.peer.iter().filter_map(|peer| peer.subject(&args.set));
             for subject in peers.chain(builds) {

@@ -34,6 +34,14 @@ pub struct PacketBatch<'a> {
 }
 
 impl<'a> PacketBatch<'a> {
+    /// Returns the most bytes of packets of this size that fit into one message. It is never 0.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn bytes_max(packet_bytes: u16) -> usize {
+        let packet_bytes = usize::from(packet_bytes).max(1);
+        packet_bytes * ((MESSAGE_BYTES_MAX - 2) / packet_bytes).clamp(1, PACKETS_MAX)
+    }
+
     /// Returns the payload of the message.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {

@@ -67,6 +67,7 @@ mod transmit;
 
 pub(crate) use connection::WeakConnection;
 pub use connection::{Connecting, Connection};
+pub(crate) use drive::MessageSource;
 pub use endpoint::{Endpoint, Incoming, ServerConfigs};
 pub use flows::Datagrams;
 pub(crate) use lanes::LaneBudget;

@@ -15,7 +15,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use mesh_proto::transport_selection::PacketTransport;
 use mesh_proto::wire::websocket::MESSAGE_BYTES_MAX;
 use quinn::{ClientConfig, Runtime, TransportConfig};
 pub use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
@@ -30,9 +29,13 @@ use crate::random::Random;
 use crate::transport::{self, Limits};
 use crate::{Connection, ConnectionError, Endpoint, congestion};
 
-/// The size of packets, in bytes. Four fill a message and a TLS record. With larger ones, the padded first packets
-/// exceed TCP's initial window.
+/// The size of packets at first, in bytes. Four fill a message and a TLS record. With larger ones, the padded first
+/// packets would exceed TCP's initial window. On a slow link, a small request would also wait longer, because it waits
+/// for one packet of each download.
 const PACKET_BYTES: u16 = 4000;
+
+/// The size of packets once a connection has been busy, in bytes. One fills a message and a TLS record.
+const LARGE_PACKET_BYTES: u16 = 16_000;
 
 /// An endpoint for one connection over a WebSocket. At first, the connection ends with the WebSocket.
 #[derive(Debug, Clone)]
@@ -60,10 +63,10 @@ impl WebSocketEndpoint {
         let config = endpoint::config(PACKET_BYTES, &keys, Shard::ALONE, random);
         let socket = Arc::new(WebSocketTransport::new(websocket, remote, server.is_some()));
         let endpoint = Endpoint::over(
-            PacketTransport::WebSocket,
             config,
             server,
             socket.clone(),
+            Some(socket.clone()),
             runtime,
         )?;
         Ok(Self { endpoint, socket })
@@ -132,7 +135,8 @@ fn transport(limits: &Limits) -> Arc<TransportConfig> {
     transport
         .congestion_controller_factory(Arc::new(congestion::Unlimited))
         .mtu_discovery_config(None)
-        .initial_mtu(PACKET_BYTES)
+        // The handshake lowers this to the `PACKET_BYTES` that the peer announces, until the driver restores it.
+        .initial_mtu(LARGE_PACKET_BYTES)
         // Otherwise quinn takes a broken TCP connection for an MTU black hole, and stays at 1,200 bytes.
         .min_mtu(PACKET_BYTES);
     Arc::new(transport)

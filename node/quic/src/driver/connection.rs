@@ -14,7 +14,7 @@ use std::collections::HashMap;
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Waker;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use mesh_proto::transport_selection::PacketTransport;
@@ -136,6 +136,16 @@ pub(super) struct State {
     pub(super) is_blocked: bool,
     /// Whether a panic has left the state inconsistent. The endpoint's task then discards the connection.
     pub(super) is_broken: bool,
+    /// The lowest round-trip time until the packets of a WebSocket grew. `None` while they have not.
+    pub(super) min_rtt_before_growth: Option<Duration>,
+}
+
+impl State {
+    /// Returns the lowest round-trip time of the path.
+    pub(super) fn min_rtt(&self) -> Duration {
+        let earlier = self.min_rtt_before_growth.unwrap_or(Duration::MAX);
+        self.proto.min_rtt().min(earlier)
+    }
 }
 
 impl ConnectionInner {
@@ -179,6 +189,7 @@ impl ConnectionInner {
                 unsent: None,
                 is_blocked: false,
                 is_broken: false,
+                min_rtt_before_growth: None,
             }),
             queued: Queued::default(),
             queue,

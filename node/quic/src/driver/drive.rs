@@ -28,6 +28,7 @@ use mesh_proto::silence::SilenceAction;
 use quinn::{AsyncTimer, ConnectionError, TransportErrorCode, UdpPoller};
 use quinn_proto::{EndpointEvent, TransportError};
 
+pub(crate) use self::receive::MessageSource;
 use super::PATH_ENDED;
 use super::connection::{ConnectionInner, State};
 use super::endpoint::{EndpointGuard, EndpointInner};
@@ -200,7 +201,14 @@ impl Driver {
         // While others wait for the kernel's send buffer, this connection waits behind them. It could otherwise take
         // the space that becomes free.
         let sent = if self.blocked.is_empty() {
-            send(&mut state, &*self.shared.socket, now, timer_delay, packets)
+            send(
+                &mut state,
+                &*self.shared.socket,
+                self.shared.transport,
+                now,
+                timer_delay,
+                packets,
+            )
         } else {
             Sent::Blocked
         };

@@ -22,6 +22,7 @@ use quinn::{
 use quinn_proto::ConnectionHandle;
 use tokio::sync::Notify;
 
+use super::MessageSource;
 use super::connection::{Connecting, ConnectionInner};
 use super::drive::Driver;
 use super::queue::Queue;
@@ -33,10 +34,12 @@ use crate::transport::{Limits, transport};
 /// State shared by the handles of an endpoint and its task.
 pub(super) struct EndpointInner {
     pub(super) socket: Arc<dyn AsyncUdpSocket>,
+    /// Set if `socket` is a WebSocket. It replaces the receiving half of `socket`.
+    pub(super) websocket: Option<Arc<dyn MessageSource>>,
     pub(super) runtime: Arc<dyn Runtime>,
     /// The connections that have work for the endpoint's task.
     pub(super) queue: Arc<Queue>,
-    transport: PacketTransport,
+    pub(super) transport: PacketTransport,
     state: Mutex<State>,
     /// Notified when a connection arrives, and when the endpoint closes.
     pub(super) incoming: Notify,
@@ -220,15 +223,15 @@ impl Endpoint {
         socket: Arc<dyn AsyncUdpSocket>,
         runtime: Arc<dyn Runtime>,
     ) -> io::Result<Self> {
-        Self::over(PacketTransport::Udp, config, server, socket, runtime)
+        Self::over(config, server, socket, None, runtime)
     }
 
-    /// Like [`Self::new`], for a socket that carries its packets over `transport`.
+    /// Like [`Self::new`], for a socket that may be a `websocket`.
     pub(crate) fn over(
-        transport: PacketTransport,
         config: EndpointConfig,
         server: Option<ServerConfigs>,
         socket: Arc<dyn AsyncUdpSocket>,
+        websocket: Option<Arc<dyn MessageSource>>,
         runtime: Arc<dyn Runtime>,
     ) -> io::Result<Self> {
         // An unusable socket must fail here, and not later with each connection.
@@ -239,8 +242,13 @@ impl Endpoint {
         let (elsewhere, loopback) = ServerConfigs::split(server);
         let proto =
             quinn_proto::Endpoint::new(Arc::new(config), elsewhere, allows_mtu_discovery, None);
+        let transport = match websocket {
+            Some(_) => PacketTransport::WebSocket,
+            None => PacketTransport::Udp,
+        };
         let shared = Arc::new(EndpointInner {
             socket,
+            websocket,
             runtime,
             queue: Arc::default(),
             transport,

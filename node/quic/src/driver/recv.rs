@@ -175,7 +175,7 @@ impl RecvStream {
 
         // The tuner needs the round-trip time without queues. The lowest one never expires, so it is too low once the
         // route has become longer. Half of the current round-trip time therefore serves as a lower bound.
-        let rtt = state.proto.min_rtt().max(state.proto.rtt() / 2);
+        let rtt = state.min_rtt().max(state.proto.rtt() / 2);
         let now = shared.now();
         let wanted = self.tuner.lanes(now, self.offset, budget.window_bytes, rtt);
         let has_ended = self.is_over || self.reset.is_some() || state.tails.contains_key(&self.id);

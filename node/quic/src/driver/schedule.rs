@@ -23,6 +23,14 @@ use std::time::{Duration, Instant};
 const PERIOD: Duration = Duration::from_millis(50);
 const FAST_BYTES: u64 = 3_000_000;
 
+/// A connection is *busy* if it sent this many bytes a millisecond in the last [`PERIOD`]: 240 Mbit/s, whatever its
+/// round-trip time.
+const BUSY_BYTES_PER_MILLI: u128 = 30_000;
+
+/// A connection has *long* been busy after this many such periods in a row. These are 12 MB, which is more than the
+/// buffers of a balancer can take while the link behind it is slow.
+const LONG_BUSY_PERIODS: u8 = 8;
+
 /// A connection is never fast if its lowest round-trip time is above this.
 pub(super) const FAST_RTT_MAX: Duration = Duration::from_millis(5);
 
@@ -65,6 +73,8 @@ pub(super) struct SendSchedule {
     /// Whether the previous period had [`FAST_BYTES`] on a short path. Only then does `position` advance, and only then
     /// can bulk data yield.
     is_fast: bool,
+    /// For how many periods in a row the connection has been busy.
+    busy_periods: u8,
     /// The bytes that were written while the connection was fast. The higher it is, the lower the priority of a new
     /// run.
     position: u64,
@@ -98,6 +108,7 @@ impl SendSchedule {
             period_since: now,
             period_bytes: 0,
             is_fast: false,
+            busy_periods: 0,
             position: 0,
             lead_bytes_left: 0,
             bulk_at: now,
@@ -167,6 +178,16 @@ impl SendSchedule {
         self.collects_until.is_some()
     }
 
+    /// Returns whether the connection sends so fast that a full batch delays a small write by only about 2 ms.
+    pub(super) const fn is_busy(&self) -> bool {
+        self.busy_periods > 0
+    }
+
+    /// Returns whether the rate of a busy connection is that of its link, and not just that of a buffer on the way.
+    pub(super) const fn has_long_been_busy(&self) -> bool {
+        self.busy_periods >= LONG_BUSY_PERIODS
+    }
+
     /// Returns whether bulk data has a small window, and takes short turns.
     pub(super) const fn is_yielding(&self) -> bool {
         self.yield_level > 0
@@ -187,6 +208,13 @@ impl SendSchedule {
             // no current rate.
             self.is_fast =
                 self.period_bytes >= FAST_BYTES && elapsed < 2 * PERIOD && min_rtt <= FAST_RTT_MAX;
+            let was_busy =
+                u128::from(self.period_bytes) >= BUSY_BYTES_PER_MILLI * elapsed.as_millis();
+            self.busy_periods = if was_busy {
+                self.busy_periods.saturating_add(1)
+            } else {
+                0
+            };
             self.period_since = now;
             self.period_bytes = 0;
             self.small_writes = [0, self.small_writes[0]];

@@ -232,7 +232,7 @@ impl SendStream {
                 }
                 self.recent.add(bytes, state.writes);
                 // If the stream makes very many short writes, delay the next packet briefly so that they share it.
-                if self.recent.is_chatty(state.proto.min_rtt()) {
+                if self.recent.is_chatty(state.min_rtt()) {
                     state.schedule.collect(now);
                 }
 

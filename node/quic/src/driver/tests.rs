@@ -11,6 +11,7 @@ mod paused;
 mod probes;
 mod room;
 mod tail;
+mod websocket;
 
 use std::fmt;
 use std::future::poll_fn;
@@ -26,11 +27,11 @@ use bytes::Bytes;
 use certs::{Authority, Credentials, Kind, Request, Validity};
 use mesh_proto::wire::ALPN_AGENT;
 use quinn::udp::{RecvMeta, Transmit};
-use quinn::{AsyncUdpSocket, ConnectionError, ReadError, UdpPoller, WriteError};
+use quinn::{AsyncUdpSocket, ClientConfig, ConnectionError, ReadError, UdpPoller, WriteError};
 use tokio::io::ReadBuf;
 use tokio::time::timeout;
 
-use super::{Connection, Endpoint, RecvStream, SendStream};
+use super::{Connection, Endpoint, RecvStream, SendStream, ServerConfigs};
 use crate::endpoint::{self, Shard};
 use crate::keys::EndpointKeys;
 use crate::random::Random;
@@ -70,13 +71,23 @@ async fn pair_on(faults: Option<&FaultyNetwork>) -> Pair {
     pair_over([socket(), socket()], Limits::FOR_TESTS).await
 }
 
-async fn pair_over([of_proxy, of_agent]: [Arc<dyn AsyncUdpSocket>; 2], limits: Limits) -> Pair {
+/// Returns the configurations of a proxy and of its agent.
+fn configs(limits: &Limits, keys: &EndpointKeys, random: &Random) -> (ServerConfigs, ClientConfig) {
     let cluster = "test.example.com".parse().expect("a cluster");
     let authority = Authority::create(cluster, &Validity::days(1).expect("a day")).expect("made");
-    let random = Random::system();
-    let keys = EndpointKeys::random(&mut random.generator());
     let near = credentials(&authority, Kind::Proxy, "proxy-1");
     let far = credentials(&authority, Kind::Agent, "a1");
+    let time = certs::system_time;
+    let tls = certs::proxy_server_config_trusting(&near, Arc::new(()), &[ALPN_AGENT], time());
+    let server = endpoint::server_config(tls.expect("TLS"), limits, keys).expect("a server");
+    let tls = certs::client_config(&far, ALPN_AGENT, None, time());
+    let client = endpoint::client_config(tls.expect("TLS"), limits, random).expect("a client");
+    (server, client)
+}
+
+async fn pair_over([of_proxy, of_agent]: [Arc<dyn AsyncUdpSocket>; 2], limits: Limits) -> Pair {
+    let random = Random::system();
+    let keys = EndpointKeys::random(&mut random.generator());
     let create = |socket, server| {
         let runtime = Arc::new(quinn::TokioRuntime);
         endpoint::create(
@@ -90,13 +101,26 @@ async fn pair_over([of_proxy, of_agent]: [Arc<dyn AsyncUdpSocket>; 2], limits: L
         )
         .expect("an endpoint")
     };
-    let time = certs::system_time;
-    let tls = certs::proxy_server_config_trusting(&near, Arc::new(()), &[ALPN_AGENT], time());
-    let server = endpoint::server_config(tls.expect("TLS"), &limits, &keys).expect("a server");
-    let tls = certs::client_config(&far, ALPN_AGENT, None, time());
-    let client = endpoint::client_config(tls.expect("TLS"), &limits, &random).expect("a client");
-    let (proxy_endpoint, agent_endpoint) = (create(of_proxy, Some(server)), create(of_agent, None));
+    let (server, client) = configs(&limits, &keys, &random);
+    let proxy_endpoint = create(of_proxy, Some(server));
     let address = proxy_endpoint.local_addr().expect("bound");
+    connect(
+        proxy_endpoint,
+        create(of_agent, None),
+        client,
+        address,
+        limits,
+    )
+    .await
+}
+
+async fn connect(
+    proxy_endpoint: Endpoint,
+    agent_endpoint: Endpoint,
+    client: ClientConfig,
+    address: SocketAddr,
+    limits: Limits,
+) -> Pair {
     let dialled = agent_endpoint
         .connect_with(client, address, "proxy.test.example.com")
         .expect("an address");

@@ -8,6 +8,8 @@
 use std::io;
 use std::time::{Duration, Instant};
 
+use mesh_proto::transport_selection::PacketTransport;
+use mesh_proto::wire::websocket::MESSAGE_BYTES_MAX;
 use quinn::{AsyncUdpSocket, udp};
 use quinn_proto::Transmit;
 
@@ -53,6 +55,7 @@ pub(super) enum Sent {
 pub(super) fn send(
     state: &mut State,
     socket: &dyn AsyncUdpSocket,
+    transport: PacketTransport,
     now: Instant,
     timer_delay: Duration,
     packets: &mut Vec<u8>,
@@ -72,7 +75,8 @@ pub(super) fn send(
 
     // Report recent small writes to the congestion controller. It keeps its window smaller for them, so that they wait
     // behind less bulk data.
-    if let Some(small_writes) = state.schedule.begin_turn(now, state.proto.min_rtt()) {
+    let min_rtt = state.min_rtt();
+    if let Some(small_writes) = state.schedule.begin_turn(now, min_rtt) {
         congestion::set_yielding(state.proto.congestion_state(), small_writes);
     }
 
@@ -94,6 +98,10 @@ pub(super) fn send(
     let has_lane_requests = lanes.is_some_and(|lanes| lanes.outgoing.has_requests());
     let has_work_for_idle_path = has_lane_requests || state.flows.is_some();
     let pace = Pace::of(&state.proto, timer_delay);
+    let batch_bytes = match transport {
+        PacketTransport::Udp => DATAGRAM_BYTES_MAX,
+        PacketTransport::WebSocket => adapt_to_websocket(state, now),
+    };
     let mtu = state.proto.current_mtu();
     // If the path drops our full-size packets but delivers small ones, the peer still gets our acknowledgements and
     // considers the path healthy. Padding all packets to full size makes it notice the failure too. The close stays
@@ -107,7 +115,7 @@ pub(super) fn send(
         if pacer_allowance == 0 && !state.proto.is_closed() {
             return Sent::All;
         }
-        let segments = (DATAGRAM_BYTES_MAX / usize::from(mtu).max(1))
+        let segments = (batch_bytes / usize::from(mtu).max(1))
             .min(state.schedule.batch(PACKETS_MAX))
             .min(socket.max_transmit_segments())
             .min(pacer_allowance);
@@ -162,6 +170,27 @@ pub(super) fn send(
         }
     }
     Sent::More
+}
+
+/// Lets the packets of a busy connection over a WebSocket grow. Returns the most bytes of a batch.
+///
+/// Large packets and batches save much CPU time. But nothing can overtake them, and a WebSocket has no pacer that would
+/// shorten the batches on a slow link. A batch is therefore one message unless the connection is busy. Packets cannot
+/// shrink again, so they grow only after the link has shown its rate for a while.
+fn adapt_to_websocket(state: &mut State, now: Instant) -> usize {
+    if !state.schedule.is_busy() {
+        return MESSAGE_BYTES_MAX;
+    }
+    if state.schedule.has_long_been_busy() && state.min_rtt_before_growth.is_none() {
+        // quinn-proto has no setter for the size of packets. `path_changed` restores `initial_mtu`, but also forgets the
+        // round-trip times. The new samples would include the queue of the busy link.
+        state.min_rtt_before_growth = Some(state.proto.min_rtt());
+        state.proto.path_changed(now);
+    }
+
+    // While bulk data yields to small writes, a batch shrinks by the same share as one over UDP.
+    let shortened = DATAGRAM_BYTES_MAX * state.schedule.batch(PACKETS_MAX) / PACKETS_MAX;
+    shortened.max(MESSAGE_BYTES_MAX)
 }
 
 /// Uses a connection on which quinn-proto has nothing to send: lets the [datagrams](super::flows) go next, and opens a

@@ -9,16 +9,17 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
+use bytes::{Buf as _, BytesMut};
 use futures_util::future::BoxFuture;
-use mesh_proto::wire::websocket::{MESSAGE_BYTES_MAX, PacketBatch};
+use mesh_proto::wire::websocket::PacketBatch;
 use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, UdpPoller};
 use tokio::time::{Instant, Sleep};
-use tokio_tungstenite::tungstenite::Message;
 
-use super::{PACKET_BYTES, WebSocket};
+use super::WebSocket;
+use super::framing::Message;
 use crate::Connection;
-use crate::driver::{PATH_ENDED, PATH_REPLACED, WeakConnection};
+use crate::driver::{MessageSource, PATH_ENDED, PATH_REPLACED, WeakConnection};
 
 /// The most messages of a client before it is authenticated. A handshake needs about five.
 const UNAUTHENTICATED_MESSAGES_MAX: u32 = 64;
@@ -34,7 +35,7 @@ pub(super) struct WebSocketTransport {
 struct State {
     /// `None` after it has broken.
     websocket: Option<WebSocket>,
-    /// The TCP socket has not accepted all of the last message.
+    /// The TCP socket has not accepted all of the last batch.
     is_flushing: bool,
     /// The endpoint's task was not notified of the current WebSocket yet.
     is_replaced: bool,
@@ -92,7 +93,7 @@ impl State {
         self.driver.wake_by_ref();
     }
 
-    /// Writes the rest of the last message. Returns whether the WebSocket accepts the next one.
+    /// Writes the rest of the last batch. Returns whether the WebSocket accepts the next one.
     fn flush(&mut self) -> bool {
         if let Some(websocket) = self.websocket.as_mut().filter(|_| self.is_flushing) {
             match websocket.poll_flush(&mut Context::from_waker(&self.driver)) {
@@ -130,14 +131,7 @@ impl AsyncUdpSocket for WebSocketTransport {
         let (true, Some(websocket)) = (state.flush(), &mut state.websocket) else {
             return Err(io::ErrorKind::WouldBlock.into());
         };
-        let message = Message::binary(
-            PacketBatch {
-                packet_bytes,
-                packets,
-            }
-            .encode(),
-        );
-        match websocket.start_send(&mut Context::from_waker(&state.driver), message) {
+        match websocket.queue_packets(packet_bytes, packets) {
             Ok(()) => state.is_flushing = true,
             // QUIC repeats the packets on the next WebSocket.
             Err(_) => state.set(None),
@@ -146,11 +140,34 @@ impl AsyncUdpSocket for WebSocketTransport {
         Ok(())
     }
 
+    /// The driver receives through [`MessageSource`] instead, which needs no copy.
     fn poll_recv(
         &self,
+        _: &mut Context<'_>,
+        _: &mut [IoSliceMut<'_>],
+        _: &mut [RecvMeta],
+    ) -> Poll<io::Result<usize>> {
+        Poll::Ready(Err(io::ErrorKind::Unsupported.into()))
+    }
+
+    fn local_addr(&self) -> io::Result<SocketAddr> {
+        Ok(match self.remote {
+            SocketAddr::V4(_) => (Ipv4Addr::UNSPECIFIED, 0).into(),
+            SocketAddr::V6(_) => (Ipv6Addr::UNSPECIFIED, 0).into(),
+        })
+    }
+
+    /// A batch may be longer than a message, so only the driver limits it.
+    fn max_transmit_segments(&self) -> usize {
+        usize::MAX
+    }
+}
+
+impl MessageSource for WebSocketTransport {
+    fn poll_messages(
+        &self,
         cx: &mut Context<'_>,
-        buffers: &mut [IoSliceMut<'_>],
-        metas: &mut [RecvMeta],
+        messages: &mut [(RecvMeta, BytesMut)],
     ) -> Poll<io::Result<usize>> {
         let is_kept = self.connection.get().is_some_and(WeakConnection::is_open);
         let state = &mut *self.lock();
@@ -171,8 +188,9 @@ impl AsyncUdpSocket for WebSocketTransport {
         if std::mem::take(&mut state.is_replaced) {
             return Poll::Ready(Err(PATH_REPLACED.into()));
         }
+
         let mut received = 0;
-        for (buffer, meta) in buffers.iter_mut().zip(metas) {
+        for (meta, packets) in messages {
             let Some(message) = state.receive(cx) else {
                 break;
             };
@@ -180,17 +198,16 @@ impl AsyncUdpSocket for WebSocketTransport {
             if let Some(left) = &mut state.messages_left {
                 *left = left.checked_sub(1).ok_or(PATH_ENDED)?;
             }
+
             // A skipped message counts as an empty one, so that the task yields between them.
-            *meta = RecvMeta {
-                addr: self.remote,
-                ..RecvMeta::default()
-            };
-            if let Message::Binary(message) = message
+            meta.addr = self.remote;
+            if let Message::Binary(mut message) = message
                 && let Some(batch) = PacketBatch::decode(&message)
-                && let Some(buffer) = buffer.get_mut(..batch.packets.len())
             {
-                buffer.copy_from_slice(batch.packets);
-                (meta.len, meta.stride) = (buffer.len(), batch.packet_bytes.into());
+                meta.len = batch.packets.len();
+                meta.stride = batch.packet_bytes.into();
+                message.advance(message.len() - meta.len);
+                *packets = message;
                 if let Some(redial) = &mut state.redial {
                     redial.received_at = Instant::now();
                 }
@@ -201,17 +218,6 @@ impl AsyncUdpSocket for WebSocketTransport {
         } else {
             Poll::Ready(Ok(received))
         }
-    }
-
-    fn local_addr(&self) -> io::Result<SocketAddr> {
-        Ok(match self.remote {
-            SocketAddr::V4(_) => (Ipv4Addr::UNSPECIFIED, 0).into(),
-            SocketAddr::V6(_) => (Ipv6Addr::UNSPECIFIED, 0).into(),
-        })
-    }
-
-    fn max_transmit_segments(&self) -> usize {
-        MESSAGE_BYTES_MAX / usize::from(PACKET_BYTES)
     }
 }
 

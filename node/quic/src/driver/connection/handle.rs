@@ -222,7 +222,7 @@ impl Connection {
     #[doc(hidden)]
     #[must_use]
     pub fn min_rtt(&self) -> Duration {
-        self.state().proto.min_rtt()
+        self.state().min_rtt()
     }
 
     /// Returns the recent loss and rate towards the peer. Over a WebSocket, both are unknown.

@@ -7,11 +7,14 @@
 //! | *message* | one buffer that the socket fills. The kernel may join many packets of one sender in it (UDP GRO) |
 //! | *piece* | consecutive packets of a message that are copied into one allocation |
 //! | *packet* | one UDP datagram, as quinn-proto handles it |
+//!
+//! A WebSocket returns each of its messages in an allocation of its own. A message with one packet, as a busy connection
+//! sends them, is used as a piece without a copy.
 
 use std::io::{self, IoSliceMut};
 use std::net::IpAddr;
 use std::sync::MutexGuard;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use bytes::BytesMut;
 use quinn::udp::RecvMeta;
@@ -46,6 +49,19 @@ const TURN_BYTES: usize = 48 << 10;
 /// packets would then cost an acknowledgement, and a write for each of their streams.
 const TURN_CALLS: usize = 16;
 
+/// The most messages of a WebSocket that one call receives. They have as many bytes as [`MESSAGES`] of UDP.
+const WEBSOCKET_MESSAGES: usize = 12;
+
+/// A socket that returns its packets in allocations of their own, instead of copying them into the caller's buffers.
+pub(crate) trait MessageSource: Send + Sync {
+    /// Like [`quinn::AsyncUdpSocket::poll_recv`]. Fills the first of the empty `messages`, and returns their number.
+    fn poll_messages(
+        &self,
+        cx: &mut Context<'_>,
+        messages: &mut [(RecvMeta, BytesMut)],
+    ) -> Poll<io::Result<usize>>;
+}
+
 impl Driver {
     /// Receives packets, and wakes the tasks that wait for them. Returns whether there were any, in which case
     /// another turn follows.
@@ -69,7 +85,49 @@ impl Driver {
 
     /// Receives from the socket once, and handles the packets. Returns the number of received bytes.
     fn poll_messages(&self, cx: &mut Context<'_>, buffer: &mut Vec<u8>) -> Poll<io::Result<usize>> {
-        let socket = &*self.shared.socket;
+        let received = match &self.shared.websocket {
+            Some(websocket) => self.poll_websocket(cx, &**websocket),
+            None => self.poll_udp(cx, buffer),
+        };
+        Poll::Ready(match ready!(received) {
+            // An ICMP message causes this error. Anyone can forge one, so it must not end the endpoint.
+            Err(error) if error.kind() == io::ErrorKind::ConnectionReset => Ok(0),
+            // The socket has a new path, such as a new WebSocket. Pings reveal which packets were lost on the old one.
+            Err(error) if error.kind() == PATH_REPLACED => {
+                self.shared.ping_all();
+                Ok(0)
+            }
+            result => result,
+        })
+    }
+
+    fn poll_websocket(
+        &self,
+        cx: &mut Context<'_>,
+        websocket: &dyn MessageSource,
+    ) -> Poll<io::Result<usize>> {
+        let mut messages: [(RecvMeta, BytesMut); WEBSOCKET_MESSAGES] = Default::default();
+        let received = ready!(websocket.poll_messages(cx, &mut messages))?;
+
+        let messages = &mut messages[..received];
+        let bytes = messages.iter().map(|(meta, _)| meta.len).sum();
+        let mut all_pieces = messages.iter_mut().flat_map(|(meta, packets)| {
+            let is_one_packet = packets.len() <= meta.stride;
+            let whole =
+                (is_one_packet && is_answerable(meta)).then(|| (&*meta, std::mem::take(packets)));
+            let copies = (!is_one_packet)
+                .then(|| pieces(meta, packets))
+                .into_iter()
+                .flatten();
+            whole
+                .into_iter()
+                .chain(copies.map(|(meta, piece)| (meta, BytesMut::from(piece))))
+        });
+        self.handle_pieces(&mut all_pieces);
+        Poll::Ready(Ok(bytes))
+    }
+
+    fn poll_udp(&self, cx: &mut Context<'_>, buffer: &mut Vec<u8>) -> Poll<io::Result<usize>> {
         if buffer.is_empty() {
             // The allocator returns zeroed pages, so that unused parts of the buffer use no memory.
             *buffer = vec![0; MESSAGES * MESSAGE_BYTES];
@@ -79,20 +137,17 @@ impl Driver {
             let mut messages = buffer.chunks_mut(MESSAGE_BYTES);
             std::array::from_fn(|_| IoSliceMut::new(messages.next().unwrap_or_default()))
         };
+        let received = ready!(self.shared.socket.poll_recv(cx, &mut slices, &mut metas))?;
 
-        let received = match socket.poll_recv(cx, &mut slices, &mut metas) {
-            Poll::Pending => return Poll::Pending,
-            Poll::Ready(Ok(received)) => received,
-            // An ICMP message causes this error. Anyone can forge one, so it must not end the endpoint.
-            Poll::Ready(Err(error)) if error.kind() == io::ErrorKind::ConnectionReset => 0,
-            // The socket has a new path, such as a new WebSocket. Pings reveal which packets were lost on the old one.
-            Poll::Ready(Err(error)) if error.kind() == PATH_REPLACED => {
-                self.shared.ping_all();
-                0
-            }
-            Poll::Ready(Err(error)) => return Poll::Ready(Err(error)),
-        };
+        let messages = metas.iter().zip(&slices).take(received);
+        let pieces = messages.flat_map(|(meta, slice)| pieces(meta, slice));
+        self.handle_pieces(&mut pieces.map(|(meta, piece)| (meta, BytesMut::from(piece))));
+        Poll::Ready(Ok(metas.iter().take(received).map(|meta| meta.len).sum()))
+    }
 
+    /// Passes each packet of `pieces` to its connection, or to the endpoint.
+    fn handle_pieces(&self, pieces: &mut dyn Iterator<Item = (&RecvMeta, BytesMut)>) {
+        let socket = &*self.shared.socket;
         let now = self.shared.runtime.now();
         let mut endpoint = self.shared.lock();
         let endpoint = &mut *endpoint;
@@ -101,9 +156,7 @@ impl Driver {
         let mut current: Option<(usize, &ConnectionInner, MutexGuard<'_, State>)> = None;
         // The buffer for packets that the endpoint sends itself, such as a refusal or a stateless reset.
         let mut answer = Vec::new();
-        let messages = metas.iter().zip(&slices).take(received);
-        for (meta, piece) in messages.flat_map(|(meta, slice)| pieces(meta, slice)) {
-            let mut piece = BytesMut::from(piece);
+        for (meta, mut piece) in pieces {
             while !piece.is_empty() {
                 // `stride` is the size of each packet in the message; only the last one may be shorter.
                 let packet = piece.split_to(meta.stride.clamp(1, piece.len()));
@@ -153,7 +206,6 @@ impl Driver {
         }
 
         finish_events(current);
-        Poll::Ready(Ok(metas.iter().take(received).map(|meta| meta.len).sum()))
     }
 }
 
