@@ -1,8 +1,8 @@
 //! Turns a *dial*, the request for a connection to a target, into a connected stream.
 //!
 //! The ingresses, the connections of users, agents and other proxies, and an embedding application all dial through the
-//! [`Router`]. It checks the permission, looks the agent up in the [`AgentDirectory`], and tries the *hops* towards it.
-//! A hop ([`NextHop`]) is a QUIC connection of this proxy: to the agent, or to a *peer*, another proxy of this cluster.
+//! `Router`. It checks the permission, looks the agent up in the `AgentDirectory`, and tries the *hops* towards it.
+//! A hop (`NextHop`) is a QUIC connection of this proxy: to the agent, or to a *peer*, another proxy of this cluster.
 //! A peer *claims* an agent when it has announced that the agent is connected to it.
 //!
 //! The router tries the agent's live connections at this proxy, newest first; then each peer that claims the agent,
