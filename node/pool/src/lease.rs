@@ -267,7 +267,7 @@ impl PoolState {
 /// The lease of an attempt to connect, and then of its connection.
 ///
 /// The task calls [`Self::connected()`] at most once, when the proxy's hello has arrived. If the verdict is to keep the
-/// connection, it goes on to report the proxy's lists of members, its drain, and silences. A connection that replaces
+/// connection, it also reports the proxy's lists of members, its drain, and silences. A connection that replaces
 /// another one to the same proxy takes over its lease.
 ///
 /// Dropping the lease returns it to the state machine, also after a panic or a cancellation: as a closed connection if
