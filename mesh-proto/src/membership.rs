@@ -359,7 +359,7 @@ impl Membership {
         if self.silence.is_some() {
             return;
         }
-        // Peers list a dead member as left, and not as down, only if its profile says that it drains.
+        // Peers list a dead member as left, and not as down, only if its profile is marked as draining.
         if !self.own.draining {
             let mut own = Profile::clone(&self.own);
             own.draining = true;

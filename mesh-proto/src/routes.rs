@@ -11,7 +11,7 @@
 //! # States
 //!
 //! Each change of an owner's rows produces a new **state**. States are numbered by a sequence that starts
-//! at 0 when the owner starts; the **epoch** tells the starts of an owner apart. The owner sends a reader either
+//! at 0 when the owner starts; the **epoch** identifies each start of an owner. The owner sends a reader either
 //!
 //! - a **snapshot**: all rows of one state, in ascending order, in frames of bounded size. Changes to the
 //!   rows during the transfer do not affect the snapshot, because the owner reverts them with its log of

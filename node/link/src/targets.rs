@@ -1,7 +1,7 @@
 //! Checks that a target is allowed, resolves it, and connects to it.
 //!
 //! A *target* is the destination of a dial: an IP address or a host name with a port, a Unix socket, or the name of a
-//! service, which stands for one of the others. This is the last step of a dial. Agents use it with their allow list
+//! service, which is a name for one of the others. This is the last step of a dial. Agents use it with their allow list
 //! `agent.allow`, and proxies use it for the targets that they reach without an agent (`proxy.allow`).
 //!
 //! If a name were resolved once for the check and again for the connection, a resolver could bypass the check by

@@ -9,7 +9,7 @@
 //! 3. The winner, a [`PendingProxyConnection`], opens the control stream, and sends its hello or its probe. If that
 //!    fails, the race continues with the remaining addresses.
 //!
-//! If all addresses fail, one [`FailedAttempt`] stands for the whole attempt.
+//! If all addresses fail, one [`FailedAttempt`] describes the whole attempt.
 
 mod addresses;
 

@@ -294,7 +294,7 @@ impl Controller for Governor {
     fn on_sent(&mut self, now: Instant, bytes: u64, last_packet_number: u64) {
         self.signals.in_flight.fetch_add(bytes, Ordering::Relaxed);
         // quinn-proto does not report an MTU probe here, so its packet number is unknown. `before_probe` follows the
-        // sent packets instead, and stands still while a probe is in flight.
+        // sent packets instead, and does not change while a probe is in flight.
         if self.signals.probe_bytes.load(Ordering::Relaxed) == 0 {
             self.signals
                 .before_probe

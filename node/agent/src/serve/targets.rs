@@ -22,7 +22,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::ServeContext;
 
-/// A connection to a target, or to an HTTP relay in this process that stands in front of the target.
+/// A connection to a target, or to an HTTP relay in this process that forwards to the target.
 ///
 /// There is a relay if developer sessions may intercept the target, or if `mesh share` rewrites its requests.
 pub(super) struct TargetConnection {

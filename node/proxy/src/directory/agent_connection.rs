@@ -53,7 +53,7 @@ pub(crate) struct AliasedService {
 /// One connection of an agent.
 ///
 /// An agent can have several connections to one proxy: for example while it replaces one, or while an old and a new
-/// process overlap. `instance` tells its processes apart. The public fields are fixed when the agent's hello arrives,
+/// process overlap. `instance` identifies each process. The public fields are fixed when the agent's hello arrives,
 /// and the methods return the current state. The value can outlive the connection.
 #[derive(Debug)]
 pub struct AgentConnection {

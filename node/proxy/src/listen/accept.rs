@@ -247,7 +247,7 @@ impl QuicAcceptor {
     /// Ends the connections that the `denied` connection was meant to replace.
     ///
     /// A node may have connected earlier with another certificate. If the same process now presents a denied one, its
-    /// earlier connections must end too. Several processes can share a name, and only the hello tells them apart, so
+    /// earlier connections must end too. Several processes can share a name, and only the hello identifies each, so
     /// this function reads the hello of the denied client.
     ///
     /// Returns the control stream if the client has opened one. Nothing is sent on it.

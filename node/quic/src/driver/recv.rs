@@ -142,7 +142,7 @@ impl RecvStream {
     /// Returns whether data waits to be read. [`crate::stall`] uses this and [`Self::windows`] to estimate the memory
     /// that unread streams hold.
     pub(crate) fn has_data(&mut self) -> bool {
-        // A read of 0 bytes consumes nothing, but succeeds only if there is data. The amount 1 stands for that success.
+        // A read of 0 bytes consumes nothing, but succeeds only if there is data. The amount 1 represents that success.
         let polled = self.poll_chunks(None, |next| match next(0) {
             Ok(_) => (1, None),
             Err(end) => (0, Some(end)),

@@ -136,7 +136,7 @@ pub(super) fn send(
         let Some(transmit) = transmit else {
             // No packets wait for the pacer, so it must not treat the pause that follows as time to make up for.
             state.pacer.sent(0);
-            // quinn-proto asks for the congestion window only if it has data, so this tells an idle connection from one
+            // quinn-proto reads the congestion window only if it has data. That separates an idle connection from one
             // whose window is full.
             let is_idle = has_work_for_idle_path && !state.window.was_asked();
             return if is_idle && use_idle_path(state, now) {
