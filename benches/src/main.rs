@@ -9,6 +9,7 @@
 //! cargo run --release -p mesh-benches -- flood
 //! cargo run --release -p mesh-benches -- resume
 //! cargo run --release -p mesh-benches -- failover
+//! cargo run --release -p mesh-benches -- fleet
 //! ```
 //!
 //! `docs/reference/performance.md` describes the method of `compare`, and its results.
@@ -30,6 +31,7 @@
 //! | [`flood`] | the effect of overload by other clients on requests |
 //! | [`resume`] | the cost of resumption for streams of `mesh forward` |
 //! | [`failover`] | waits and failures after a host or a path has failed silently |
+//! | [`fleet`] | the cost of many agents, and what visitors notice when their proxies fail or restart |
 //! | [`beside`] | the comparison of requests with and without another load |
 //!
 //! `cargo bench -p mesh-benches` runs the benchmarks of single functions:
@@ -54,6 +56,7 @@ mod compare;
 mod congestion;
 mod cpu_when_idle;
 mod failover;
+mod fleet;
 mod flood;
 mod link;
 mod loads;
@@ -118,6 +121,9 @@ enum Command {
     /// Measures waits and failures after a host or a path has failed silently. Needs root, nft and conntrack, and
     /// takes about 30 seconds for each case.
     Failover(failover::FailoverArgs),
+    /// Measures what many agents cost three proxies, and what visitors notice when these fail or restart. Needs root,
+    /// and takes about a quarter of an hour.
+    Fleet(fleet::FleetArgs),
     /// Runs one hop of a relay.
     #[command(hide = true)]
     Relay(subjects::relay::HopArgs),
@@ -160,6 +166,10 @@ fn main() -> anyhow::Result<ExitCode> {
         }
         Command::Failover(args) => {
             failover::run(&args)?;
+            true
+        }
+        Command::Fleet(args) => {
+            fleet::run(&args)?;
             true
         }
         Command::Relay(args) => {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
@@ -81,12 +81,21 @@ impl Process {
         Ok(())
     }
 
+    /// Returns how the process has ended, or `None` while it runs.
+    pub(crate) fn exit_status(&mut self) -> anyhow::Result<Option<ExitStatus>> {
+        Ok(self.child.try_wait()?)
+    }
+
+    pub(crate) fn signal(&self, signal: Signal) -> anyhow::Result<()> {
+        Ok(kill(Pid::from_raw(self.id().try_into()?), signal)?)
+    }
+
     /// Sends SIGTERM until the process has exited. The second signal ends the drain of a node.
     fn terminate(&mut self) -> anyhow::Result<()> {
-        let (pid, started) = (Pid::from_raw(self.id().try_into()?), Instant::now());
+        let started = Instant::now();
         while self.child.try_wait()?.is_none() {
             ensure!(started.elapsed() < EXIT_PATIENCE, "it ignores SIGTERM");
-            kill(pid, Signal::SIGTERM)?;
+            self.signal(Signal::SIGTERM)?;
             std::thread::sleep(Duration::from_millis(50));
         }
         Ok(())
@@ -209,7 +218,21 @@ pub(crate) fn cpu_of(pids: &[u32]) -> anyhow::Result<Duration> {
 
 /// The resident memory of a process. It does not include the kernel's socket buffers.
 pub(crate) fn resident_bytes(pid: u32) -> anyhow::Result<u64> {
-    Ok(field(Path::new(&format!("/proc/{pid}/status")), "VmRSS")? * 1024)
+    status_bytes(pid, "VmRSS")
+}
+
+/// The highest resident memory since the start of a process.
+pub(crate) fn peak_resident_bytes(pid: u32) -> anyhow::Result<u64> {
+    status_bytes(pid, "VmHWM")
+}
+
+/// The resident memory of a process without the pages of its program, which other processes can share.
+pub(crate) fn own_bytes(pid: u32) -> anyhow::Result<u64> {
+    status_bytes(pid, "RssAnon")
+}
+
+fn status_bytes(pid: u32, name: &str) -> anyhow::Result<u64> {
+    Ok(field(Path::new(&format!("/proc/{pid}/status")), name)? * 1024)
 }
 
 fn field(file: &Path, name: &str) -> anyhow::Result<u64> {

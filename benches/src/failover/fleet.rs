@@ -8,6 +8,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use mesh_harness::binary::metrics;
 use mesh_harness::probe::until;
+use nix::sys::signal::Signal;
 use tempfile::TempDir;
 
 use super::Case;
@@ -212,7 +213,7 @@ fn proxies_of(agent: &Process) -> Vec<usize> {
 
 /// Unlike a killed process, a stopped one keeps its sockets, so its peers receive no error.
 fn suspend(process: &Process) -> anyhow::Result<()> {
-    run(Command::new("kill").args(["-s", "STOP", &process.id().to_string()]))
+    process.signal(Signal::SIGSTOP)
 }
 
 /// Replaces all rules with a NAT that uses `ports` for new mappings, and drops packets without a mapping.

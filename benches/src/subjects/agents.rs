@@ -8,8 +8,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
-use certs::{Authority, Credentials, Kind, Request, Validity};
+use certs::{Authority, Credentials, Issued, Kind, Request, Validity};
 use clap::Args;
+use mesh_proto::allow::AllowRule;
 use node::Agent;
 use node::agent::AgentParts;
 use node::config::{AgentConfig, Settings, TransportMode};
@@ -32,8 +33,13 @@ const PATIENCE: Duration = Duration::from_secs(180);
 pub(crate) struct AgentsArgs {
     #[arg(long)]
     count: usize,
+    /// The number in the name of the first agent.
+    #[arg(long, default_value_t = 0)]
+    first: usize,
+    #[arg(long, required = true)]
+    proxy: Vec<String>,
     #[arg(long)]
-    proxy: SocketAddr,
+    allow: Vec<AllowRule>,
     #[arg(long)]
     websocket: bool,
 }
@@ -49,9 +55,9 @@ pub(crate) fn serve(args: &AgentsArgs) -> anyhow::Result<()> {
         while agents.len() < args.count {
             let first = agents.len();
             for number in first..args.count.min(first + AT_ONCE) {
-                let credentials = credentials(&authority, &format!("idle-{number}"))?;
-                let proxies = vec![args.proxy.to_string()];
-                let config = AgentConfig::new(Arc::new(credentials), proxies);
+                let credentials = credentials(&authority, &agent_name(args.first + number))?;
+                let mut config = AgentConfig::new(Arc::new(credentials), args.proxy.clone());
+                config.allow = args.allow.iter().cloned().collect();
                 let mut settings = Settings::from(config);
                 if args.websocket {
                     settings.set_transport_mode(TransportMode::WebSocket);
@@ -70,10 +76,19 @@ pub(crate) fn serve(args: &AgentsArgs) -> anyhow::Result<()> {
     })
 }
 
+pub(crate) fn agent_name(number: usize) -> String {
+    format!("idle-{number}")
+}
+
+/// Issues a certificate and a key for an agent.
+pub(crate) fn issue(authority: &Authority, name: &str) -> anyhow::Result<Issued> {
+    let request = Request::new(Kind::Agent, name.parse()?, Validity::days(1)?);
+    Ok(authority.issue(&request)?)
+}
+
 /// Issues credentials for an agent.
 pub(crate) fn credentials(authority: &Authority, name: &str) -> anyhow::Result<Credentials> {
-    let request = Request::new(Kind::Agent, name.parse()?, Validity::days(1)?);
-    let issued = authority.issue(&request)?;
+    let issued = issue(authority, name)?;
     Ok(Credentials::from_pem(
         authority.ca_pem().as_bytes(),
         issued.cert_pem.as_bytes(),

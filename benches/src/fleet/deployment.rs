@@ -1,0 +1,267 @@
+//! The processes of a fleet: three proxies, and agents that connect to two of them.
+
+use std::fs;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use certs::Authority;
+use mesh_harness::binary::metrics;
+use mesh_harness::http;
+use mesh_harness::probe::eventually;
+use nix::sys::signal::Signal;
+use tempfile::TempDir;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+
+use crate::cpu_when_idle::{certs, node_command};
+use crate::process::Process;
+use crate::subjects::agents::{agent_name, issue};
+
+pub(super) const PROXIES: usize = 3;
+
+/// The connections of each agent.
+const CONNECTIONS: usize = 2;
+
+/// The most agents that are processes of their own. Each needs some MiB of memory.
+const PROCESSES_MAX: usize = 1_000;
+
+/// How many agents of a larger fleet share a process. Each connection has a socket, and open files are limited.
+const AGENTS_PER_PROCESS: usize = 2_500;
+
+/// The timeout for all agents to connect, and for a proxy to drain.
+const PATIENCE: Duration = Duration::from_secs(600);
+
+/// The pause between two checks of the proxies.
+const POLL: Duration = Duration::from_millis(200);
+
+/// The first port of each kind. They are below the ephemeral range of the private network namespace.
+const QUIC_PORT: u16 = 1100;
+const ADMIN_PORT: u16 = 1200;
+const HTTP_PORT: u16 = 1300;
+
+#[derive(Debug)]
+pub(super) struct Deployment {
+    pub(super) agent_count: usize,
+    /// The web server that all agents allow.
+    pub(super) target: SocketAddr,
+    /// The proxies that run.
+    proxies: [Option<Process>; PROXIES],
+    suspended: Vec<Process>,
+    agents: Vec<Process>,
+    /// The ingresses of the proxies that are ready, as an ideal load balancer would know them.
+    ready: watch::Sender<Vec<SocketAddr>>,
+    // Declared last, so that it is dropped after the processes that write to it.
+    dir: TempDir,
+}
+
+impl Deployment {
+    /// Starts all processes, and waits until the agents have connected. The caller must be in a private network
+    /// namespace.
+    pub(super) async fn start(agent_count: usize, target: SocketAddr) -> anyhow::Result<Self> {
+        let dir = tempfile::Builder::new().prefix("mesh-benches-").tempdir()?;
+        certs(dir.path(), &["init", "--cluster", "fleet.example.com"])?;
+        for index in 0..PROXIES {
+            certs(dir.path(), &["issue", "proxy", &proxy_name(index)])?;
+        }
+        let mut deployment = Self {
+            agent_count,
+            target,
+            proxies: Default::default(),
+            suspended: Vec::new(),
+            agents: Vec::new(),
+            ready: watch::Sender::default(),
+            dir,
+        };
+        deployment.start_proxies().await?;
+
+        let dir = deployment.dir.path();
+        deployment.agents = if agent_count <= PROCESSES_MAX {
+            start_agent_processes(dir, agent_count, target)?
+        } else {
+            start_library_agents(dir, agent_count, target)?
+        };
+        deployment.recover().await?;
+        Ok(deployment)
+    }
+
+    /// Starts the proxies that do not run, and waits until they are ready.
+    pub(super) async fn start_proxies(&mut self) -> anyhow::Result<()> {
+        let dir = self.dir.path();
+        for (index, slot) in self.proxies.iter_mut().enumerate() {
+            if slot.is_none() {
+                let name = proxy_name(index);
+                let command = node_command(dir, &name, &proxy_config(index))?;
+                *slot = Some(Process::start(command, dir, &name)?);
+            }
+        }
+        for (index, proxy) in self.running() {
+            let ready = eventually("a ready proxy", || async move {
+                let response = http::get(address(ADMIN_PORT, index), "/readyz").await?;
+                ensure!(response.status == 200, "{}", response.text());
+                Ok(())
+            });
+            ready.await.with_context(|| proxy.log())?;
+        }
+        self.update_balancer();
+        Ok(())
+    }
+
+    pub(super) fn kill_proxies(&mut self) {
+        self.ready.send_replace(Vec::new());
+        self.proxies = Default::default();
+    }
+
+    /// Sends SIGTERM to a proxy, and waits until it has exited.
+    pub(super) async fn drain(&mut self, index: usize) -> anyhow::Result<()> {
+        let mut proxy = self.take_proxy(index)?;
+        proxy.signal(Signal::SIGTERM)?;
+        let began = Instant::now();
+        loop {
+            if let Some(status) = proxy.exit_status()? {
+                ensure!(status.success(), "the drain has failed ({status})");
+                return Ok(());
+            }
+            ensure!(began.elapsed() < PATIENCE, "the drain does not end");
+            sleep(POLL).await;
+        }
+    }
+
+    /// Stops a proxy. Unlike a killed process, it keeps its sockets, so its peers receive no error.
+    pub(super) fn suspend(&mut self, index: usize) -> anyhow::Result<()> {
+        let proxy = self.take_proxy(index)?;
+        proxy.signal(Signal::SIGSTOP)?;
+        self.suspended.push(proxy);
+        Ok(())
+    }
+
+    /// Waits until the running proxies have the connections of all agents, and returns that time.
+    pub(super) async fn recover(&mut self) -> anyhow::Result<Instant> {
+        let began = Instant::now();
+        loop {
+            for process in self.proxies.iter_mut().flatten().chain(&mut self.agents) {
+                process.must_run()?;
+            }
+            let shares = self.shares().await?;
+            let connections: usize = shares.iter().map(|(_, connections)| connections).sum();
+            if connections >= CONNECTIONS * self.agent_count {
+                return Ok(Instant::now());
+            }
+            ensure!(
+                began.elapsed() < PATIENCE,
+                "the proxies have only {connections} connections after {PATIENCE:?}"
+            );
+            sleep(POLL).await;
+        }
+    }
+
+    /// Returns the process id of each running proxy, and the number of its agents.
+    pub(super) async fn shares(&self) -> anyhow::Result<Vec<(u32, usize)>> {
+        let mut shares = Vec::new();
+        for (index, proxy) in self.running() {
+            let metrics = metrics(address(ADMIN_PORT, index)).await?;
+            shares.push((proxy.id(), metrics.sum("mesh_proxy_agents") as usize));
+        }
+        Ok(shares)
+    }
+
+    pub(super) fn balancer(&self) -> watch::Receiver<Vec<SocketAddr>> {
+        self.ready.subscribe()
+    }
+
+    pub(super) fn proxy_processes(&self) -> Vec<u32> {
+        self.running().map(|(_, proxy)| proxy.id()).collect()
+    }
+
+    /// Returns the process id of each agent, or none if the agents share processes.
+    pub(super) fn agent_processes(&self) -> Vec<u32> {
+        if self.agent_count > PROCESSES_MAX {
+            return Vec::new();
+        }
+        self.agents.iter().map(Process::id).collect()
+    }
+
+    fn running(&self) -> impl Iterator<Item = (usize, &Process)> {
+        let slots = self.proxies.iter().enumerate();
+        slots.filter_map(|(index, slot)| Some((index, slot.as_ref()?)))
+    }
+
+    /// Removes a proxy from the running ones, and from the load balancer.
+    fn take_proxy(&mut self, index: usize) -> anyhow::Result<Process> {
+        let proxy = self.proxies[index].take();
+        self.update_balancer();
+        proxy.context("the proxy does not run")
+    }
+
+    fn update_balancer(&self) {
+        let ingresses = self.running().map(|(index, _)| address(HTTP_PORT, index));
+        self.ready.send_replace(ingresses.collect());
+    }
+}
+
+fn proxy_name(index: usize) -> String {
+    format!("proxy-{index}")
+}
+
+fn address(first_port: u16, proxy: usize) -> SocketAddr {
+    (Ipv4Addr::LOCALHOST, first_port + proxy as u16).into()
+}
+
+fn quic_addresses() -> Vec<String> {
+    (0..PROXIES)
+        .map(|index| address(QUIC_PORT, index).to_string())
+        .collect()
+}
+
+fn proxy_config(index: usize) -> String {
+    let [quic, admin, http] = [QUIC_PORT, ADMIN_PORT, HTTP_PORT].map(|port| address(port, index));
+    let name = proxy_name(index);
+    let peers = quic_addresses();
+    format!(
+        "role = \"proxy\"\n[quic]\nlisten = \"{quic}\"\n[admin]\nlisten = \"{admin}\"\n\
+         [proxy]\nstate_dir = \"{name}.state\"\npeers = {peers:?}\nagent_connection_count = {CONNECTIONS}\n\
+         [[ingress]]\nkind = \"http\"\nlisten = \"{http}\"\n"
+    )
+}
+
+fn start_agent_processes(
+    dir: &Path,
+    count: usize,
+    target: SocketAddr,
+) -> anyhow::Result<Vec<Process>> {
+    let authority = Authority::load(dir)?;
+    let proxies = quic_addresses();
+    let config =
+        format!("role = \"agent\"\n[agent]\nproxies = {proxies:?}\nallow = [\"{target}\"]\n");
+    let mut agents = Vec::new();
+    for name in (0..count).map(agent_name) {
+        let issued = issue(&authority, &name)?;
+        fs::write(dir.join(format!("{name}.pem")), issued.cert_pem.as_bytes())?;
+        fs::write(dir.join(format!("{name}.key")), issued.key_pem.as_bytes())?;
+        let command = node_command(dir, &name, &config)?;
+        agents.push(Process::start(command, dir, &name)?);
+    }
+    Ok(agents)
+}
+
+fn start_library_agents(
+    dir: &Path,
+    count: usize,
+    target: SocketAddr,
+) -> anyhow::Result<Vec<Process>> {
+    let mut processes = Vec::new();
+    for first in (0..count).step_by(AGENTS_PER_PROCESS) {
+        let share = AGENTS_PER_PROCESS.min(count - first);
+        let mut command = Command::new(std::env::current_exe()?);
+        command.args(["agents", "--count", &share.to_string()]);
+        command.args(["--first", &first.to_string()]);
+        command.args(["--allow", &target.to_string()]);
+        for proxy in quic_addresses() {
+            command.args(["--proxy", &proxy]);
+        }
+        processes.push(Process::start(command, dir, &format!("agents-{first}"))?);
+    }
+    Ok(processes)
+}
