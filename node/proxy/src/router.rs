@@ -44,6 +44,7 @@ pub(crate) mod stream;
 
 use std::sync::{Arc, OnceLock, Weak};
 
+use mesh_io::changes::Watcher;
 use mesh_io::slots::Slots;
 use mesh_link::dial::EarlyBytes;
 use mesh_link::hooks::DialInfo;
@@ -52,7 +53,6 @@ use mesh_proto::diagnosis::received;
 use mesh_proto::name::{AgentName, AgentRef, Cluster};
 use mesh_proto::refusal::Reason;
 use mesh_proto::target::IpProtocol;
-use tokio::sync::broadcast;
 use tokio::time::Instant;
 
 use self::balance::candidates::Chooser;
@@ -224,9 +224,9 @@ impl Router {
                 && self.check_access(request).is_ok())
     }
 
-    /// Subscribes to the agents whose [`DialVersion`] changes; `None` means any agent.
-    pub(super) fn agent_changes(&self) -> broadcast::Receiver<Option<AgentName>> {
-        self.directory.changes.subscribe()
+    /// Returns a watcher of the changes of agents, each of which changes a [`DialVersion`].
+    pub(super) fn agent_changes(&self) -> Watcher {
+        self.directory.changes.watch()
     }
 
     /// Connects a stream to the target of `request` and logs the dial. Counts it unless it is a probe, which only tests

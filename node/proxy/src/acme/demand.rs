@@ -163,7 +163,7 @@ pub(super) async fn follow(context: &AcmeContext) {
     let (acme, settings) = (&context.acme, &context.settings);
     let (mut sites, mut reloads) = (acme.wanted.changes(), settings.changes());
     loop {
-        let mut agents = context.directory.changes.subscribe();
+        let mut agents = context.directory.changes.watch();
         let wanted = acme.wanted.now();
         let (connections, policy) = (&context.directory.connections, settings.policy());
         let names = wanted
@@ -173,7 +173,6 @@ pub(super) async fn follow(context: &AcmeContext) {
             acme.announced.replace(names);
         }
         if wanted.on_demand.is_empty() {
-            drop(agents);
             sites.changed().await;
             continue;
         }
@@ -182,7 +181,7 @@ pub(super) async fn follow(context: &AcmeContext) {
             biased;
             () = sites.changed() => {}
             () = reloads.changed() => {}
-            _ = agents.recv() => {}
+            () = agents.changed() => {}
         }
     }
 }

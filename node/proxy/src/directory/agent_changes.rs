@@ -5,12 +5,13 @@
 //! config changes. The tasks that serve agents and peers report these *changes* here.
 //!
 //! A reader can compare the agent's [revision](AgentChanges::revision) with an earlier one, or
-//! [subscribe](AgentChanges::subscribe) to the changes, as pools do to close their idle connections. Two more channels
+//! [watch](AgentChanges::watch) for changes, as pools do to close their idle connections. Two channels
 //! feed the reports that this proxy sends to its peers (`peers/reporters.rs`).
 
 use std::hash::BuildHasher as _;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use mesh_io::changes::{Changes, Watcher};
 use mesh_proto::name::AgentName;
 use rustc_hash::FxBuildHasher;
 use tokio::sync::broadcast;
@@ -22,17 +23,15 @@ const REVISIONS: usize = 1024;
 /// The maximum number of changes that a slow subscriber may lag behind.
 const CHANGES_MAX: usize = 256;
 
-/// Counts the changes of all agents, and notifies subscribers.
+/// Counts the changes of all agents, and notifies watchers.
 ///
-/// The counters are raised before subscribers are notified, so a subscriber always reads the new revision.
+/// The counters are raised before watchers are notified, so a watcher always reads the new revision.
 #[derive(Debug)]
 pub(crate) struct AgentChanges {
     /// The counters, indexed by a hash of the agent's name.
     revisions: Box<[AtomicU64]>,
     /// Counts the changes of all agents together.
-    version: AtomicU64,
-    /// Each agent that changes. `None` means that any agent may have changed.
-    changed: broadcast::Sender<Option<AgentName>>,
+    all: Changes,
     /// Agents at this proxy whose config has changed. Peers are notified of them.
     reconfigured: broadcast::Sender<AgentName>,
     /// Agents at this proxy that are in use, and may be [silent](mesh_proto::silence). Peers are notified of them too.
@@ -43,8 +42,7 @@ impl AgentChanges {
     pub(crate) fn new() -> Self {
         Self {
             revisions: (0..REVISIONS).map(|_| AtomicU64::new(0)).collect(),
-            version: AtomicU64::new(0),
-            changed: broadcast::Sender::new(CHANGES_MAX),
+            all: Changes::default(),
             reconfigured: broadcast::Sender::new(CHANGES_MAX),
             silent: broadcast::Sender::new(CHANGES_MAX),
         }
@@ -64,15 +62,13 @@ impl AgentChanges {
 
     /// A number that increases with each change of any agent.
     pub(crate) fn version(&self) -> u64 {
-        self.version.load(Ordering::Acquire)
+        self.all.version()
     }
 
     /// Records a change of an agent: a new dial may take another path or be refused.
     pub(crate) fn notify(&self, agent: &AgentName) {
         self.counter(agent).fetch_add(1, Ordering::AcqRel);
-        self.version.fetch_add(1, Ordering::AcqRel);
-        // Fails when no ingress pools connections.
-        let _ = self.changed.send(Some(agent.clone()));
+        self.all.notify();
     }
 
     /// Records a change of all agents.
@@ -80,8 +76,7 @@ impl AgentChanges {
         for counter in &self.revisions {
             counter.fetch_add(1, Ordering::AcqRel);
         }
-        self.version.fetch_add(1, Ordering::AcqRel);
-        let _ = self.changed.send(None);
+        self.all.notify();
     }
 
     /// Records a change of an agent at this proxy that peers cannot see in its routes, such as a new config.
@@ -102,9 +97,9 @@ impl AgentChanges {
         self.silent.subscribe()
     }
 
-    /// Receives each agent that changes; `None` means any agent.
-    pub(crate) fn subscribe(&self) -> broadcast::Receiver<Option<AgentName>> {
-        self.changed.subscribe()
+    /// Returns a watcher of the changes of all agents.
+    pub(crate) fn watch(&self) -> Watcher {
+        self.all.watch()
     }
 
     /// Receives each agent of this proxy that gets another config.

@@ -341,20 +341,24 @@ impl<C> Pool<C> {
         removed
     }
 
-    /// Removes the connections of the keys for which `is_evicted` returns true.
-    pub(super) fn evict(&mut self, is_evicted: impl Fn(&PoolKey) -> bool) -> Vec<C> {
-        let lists = self.by_key.extract_if(|key, _| is_evicted(key));
-        let idle = lists.flat_map(|(_, list)| list.idle);
-        let removed: Vec<_> = idle.map(|idle| idle.connection).collect();
-        self.count -= removed.len();
+    /// Removes the connections for which `is_evicted` returns true. Their keys keep their limits.
+    pub(super) fn evict(&mut self, mut is_evicted: impl FnMut(&C) -> bool) -> Vec<C> {
+        let removed = self.remove(|idle| is_evicted(&idle.connection));
         self.release();
+        removed
+    }
+
+    /// Removes all connections and keys.
+    pub(super) fn clear(&mut self) -> Vec<C> {
+        let removed = self.evict(|_| true);
+        self.by_key.clear();
         removed
     }
 
     /// Removes all connections, and accepts none from now on.
     pub(super) fn close(&mut self) -> Vec<C> {
         self.is_closed = true;
-        self.evict(|_| true)
+        self.clear()
     }
 
     fn remove(&mut self, mut is_removed: impl FnMut(&mut Idle<C>) -> bool) -> Vec<C> {

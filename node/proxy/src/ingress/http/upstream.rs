@@ -13,6 +13,7 @@ mod http1;
 mod http2;
 mod notes;
 
+use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,11 +25,10 @@ use mesh_io::http::body::ReceivedBody;
 use mesh_io::http::error::HttpError;
 use mesh_io::http::executor::TrackedExecutor;
 use mesh_io::http::hop_by_hop::is_repeatable;
-use mesh_proto::name::{AgentName, AgentRef};
+use mesh_proto::name::AgentRef;
 use mesh_proto::refusal::Reason;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
-use tokio::sync::broadcast::error::RecvError;
 use tokio::time::Instant;
 use tokio_rustls::client::TlsStream;
 use tokio_util::either::Either;
@@ -47,13 +47,17 @@ use crate::ingress::shards;
 use crate::ingress::shards::{PerShard, Shards};
 use crate::router::stream::Stream;
 use crate::router::{
-    DialEntry, DialRequest, FailedDial, Router, SearchScope, StreamRoute, StreamWaits,
+    DialEntry, DialRequest, DialVersion, FailedDial, Router, SearchScope, StreamRoute, StreamWaits,
 };
 
 const LOG_TARGET: &str = "node::proxy::ingress::http::upstream";
 
 /// The interval at which idle connections are checked, if there are any.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The least time between two searches for the connections of agents that have changed. Each reads the whole pool, and
+/// hundreds of agents change in a second while a fleet reconnects. A request checks its connection itself.
+const EVICTION_SPACING: Duration = Duration::from_millis(100);
 
 /// A request that is younger than this is repeated as soon as it has a better path.
 const SHORT_REQUEST_MAX: Duration = Duration::from_secs(3);
@@ -341,23 +345,32 @@ impl Upstream {
         PoolKey { agent, ..key }
     }
 
-    /// Closes the idle connections through `agent`.
-    fn evict(&self, agent: &AgentName) {
-        let uses_agent = |key: &PoolKey| match self.router.resolve(&key.agent) {
-            // Targets that this proxy reaches itself do not use an agent.
-            Some(destination) => destination.name().is_some_and(|name| name == *agent),
-            // The agent's cluster is no longer trusted.
-            None => true,
+    /// Closes the idle connections for which a new dial could have another result, as after a change of their agent.
+    fn evict_outdated(&self) {
+        let mut evicted: BTreeMap<AgentRef, usize> = BTreeMap::new();
+        let mut is_outdated = |(agent, version): (&AgentRef, DialVersion)| {
+            let is_outdated = self.router.dial_version(agent) != version;
+            if is_outdated {
+                *evicted.entry(agent.clone()).or_default() += 1;
+            }
+            is_outdated
         };
-        let evicted = remove(&self.idle.pools, |pool| pool.evict(uses_agent));
-        let shared = remove(&self.http2, |pool| pool.evict(uses_agent));
-        tracing::debug!(target: LOG_TARGET, %agent, connections = evicted + shared, "closed the idle connections through an agent");
+        remove(&self.idle.pools, |pool| {
+            pool.evict(|connection| is_outdated(connection.dialled_as()))
+        });
+        remove(&self.http2, |pool| {
+            pool.evict(|handle| is_outdated(handle.dialled_as()))
+        });
+
+        for (agent, connections) in evicted {
+            tracing::debug!(target: LOG_TARGET, %agent, connections, "closed the idle connections through an agent");
+        }
     }
 
     /// Closes all idle connections.
     fn evict_all(&self) {
-        remove(&self.idle.pools, |pool| pool.evict(|_| true));
-        remove(&self.http2, |pool| pool.evict(|_| true));
+        remove(&self.idle.pools, Pool::clear);
+        remove(&self.http2, Pool::clear);
     }
 
     /// Closes all idle connections, and keeps none from now on.
@@ -370,8 +383,9 @@ impl Upstream {
     pub(super) async fn sweep(&self) {
         loop {
             self.idle.filled.notified().await;
-            // Only ingresses with idle connections subscribe, because each change of an agent wakes them all.
-            let mut changed = self.router.agent_changes();
+            // Only ingresses with idle connections watch the agents, because each change wakes them all.
+            let mut agents = self.router.agent_changes();
+            let mut evicts_from = Instant::now();
             let mut waits = self.router.stream_waits.watch();
             let lifecycle = &self.ingress.context.lifecycle;
             let mut drain_rounds = lifecycle.drain_rounds.watch();
@@ -381,6 +395,12 @@ impl Upstream {
                 self.evict_all();
             }
             while self.has_idle_connections() {
+                let agent_changed = async {
+                    if Instant::now() < evicts_from {
+                        tokio::time::sleep_until(evicts_from).await;
+                    }
+                    agents.changed().await;
+                };
                 tokio::select! {
                     biased;
                     () = tokio::time::sleep_until(next) => {
@@ -389,11 +409,10 @@ impl Upstream {
                     }
                     () = drain_rounds.changed() => self.evict_all(),
                     () = waits.changed() => self.trim(Instant::now()),
-                    agent = changed.recv() => match agent {
-                        Ok(Some(agent)) => self.evict(&agent),
-                        Ok(None) | Err(RecvError::Lagged(_)) => self.evict_all(),
-                        Err(RecvError::Closed) => break,
-                    },
+                    () = agent_changed => {
+                        self.evict_outdated();
+                        evicts_from = Instant::now() + EVICTION_SPACING;
+                    }
                 }
             }
         }
@@ -430,13 +449,13 @@ fn pools<C>(shards: &Shards, waits: Arc<StreamWaits>) -> PerShard<Mutex<Pool<C>>
     PerShard::new(shards.count(), || Mutex::new(Pool::new(limits.clone())))
 }
 
-/// Closes the connections that `select` removes from each pool, and returns their number.
-fn remove<C>(
-    pools: &PerShard<Mutex<Pool<C>>>,
-    mut select: impl FnMut(&mut Pool<C>) -> Vec<C>,
-) -> usize {
-    let removed = pools.iter().map(|pool| select(&mut pool.lock()));
-    removed.map(|connections| connections.len()).sum()
+/// Closes the connections that `select` removes from each pool.
+fn remove<C>(pools: &PerShard<Mutex<Pool<C>>>, mut select: impl FnMut(&mut Pool<C>) -> Vec<C>) {
+    for pool in pools.iter() {
+        let removed = select(&mut pool.lock());
+        // The lock is released before the connections close.
+        drop(removed);
+    }
 }
 
 /// Returns a copy of a request, if it is repeatable.

@@ -95,7 +95,7 @@ fn sweep_evict_and_close_remove_connections() {
         assert_eq!(pool.put(key(agent), number, now, now), None);
     }
     assert_eq!(pool.sweep(now, |number| *number == 2), [2]);
-    assert_eq!(pool.evict(|key| key.agent.as_str() == "a1"), [1]);
+    assert_eq!(pool.evict(|number| *number == 1), [1]);
     let mut old = pool.sweep(now + AGE_MAX, |_| false);
     old.sort_unstable();
     assert_eq!(old, [3, 4]);
@@ -116,7 +116,7 @@ fn the_pools_of_an_ingress_share_one_bound() {
         assert_eq!(pools[number % 2].put(agent, number, now, now), None);
     }
     assert_eq!(pools[0].put(key("b"), 0, now, now), Some(0));
-    assert_eq!(pools[1].evict(|_| true).len(), CONNECTIONS_MAX / 2);
+    assert_eq!(pools[1].clear().len(), CONNECTIONS_MAX / 2);
     assert_eq!(pools[0].put(key("b"), 0, now, now), None);
 }
 

@@ -66,6 +66,11 @@ impl Connection {
             && router.dial_version(&self.key.agent) == self.dial_version
     }
 
+    /// Returns its agent, and the version of its dial.
+    pub(super) fn dialled_as(&self) -> (&AgentRef, DialVersion) {
+        (&self.key.agent, self.dial_version)
+    }
+
     /// Lets it count for the site of `request`. Returns `false` if that site has used up its share.
     pub(super) fn move_to_site(&self, router: &Router, request: &DialRequest) -> bool {
         let movable = self.movable.as_ref();

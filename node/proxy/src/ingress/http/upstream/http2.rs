@@ -54,6 +54,11 @@ impl Http2Handle {
             && router.dial_version(&self.0.agent) == self.0.dial_version
     }
 
+    /// Returns its agent, and the version of its dial.
+    pub(super) fn dialled_as(&self) -> (&AgentRef, DialVersion) {
+        (&self.0.agent, self.0.dial_version)
+    }
+
     fn sender(&self) -> Option<&Http2Sender> {
         Some(&self.0.dialled.get()?.as_ref().ok()?.requests)
     }
