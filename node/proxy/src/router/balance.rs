@@ -40,7 +40,7 @@ use mesh_proto::target::{DialTarget, IpProtocol, Target};
 use mesh_proto::wire::TraceContext;
 use tokio::time::Instant;
 
-use self::candidates::{Candidates, Condition};
+use self::candidates::{Candidates, Condition, ListVersion};
 use self::usage::LoadGuard;
 use super::flow::DialledFlow;
 use super::stream::Stream;
@@ -337,7 +337,7 @@ impl<'a> Attempts<'a> {
     /// Chooses a main agent, or a standby if that is in a better condition.
     fn choose<'c>(&self, candidates: &'c Candidates, target: &DialTarget) -> Option<&'c NodeName> {
         let router = self.router;
-        let main = self.choose_among(&candidates.allowed, "", target);
+        let main = self.choose_among(&candidates.allowed, candidates.version, "", target);
         if candidates.standby.is_empty() || self.has_healthy_main {
             return main;
         }
@@ -356,9 +356,14 @@ impl<'a> Attempts<'a> {
         }
         // Take the standby if its condition is better, which means smaller. `condition` is `None` if no main agent or
         // no time is left, and any standby is then taken.
-        self.choose_among(&candidates.standby, "standby of ", target)
-            .filter(|agent| condition.is_none_or(|main| router.condition(agent, target) < main))
-            .or(main)
+        self.choose_among(
+            &candidates.standby,
+            candidates.version,
+            "standby of ",
+            target,
+        )
+        .filter(|agent| condition.is_none_or(|main| router.condition(agent, target) < main))
+        .or(main)
     }
 
     /// Chooses one of `agents` that was not tried yet. `label` keeps the main and the standby agents of one backend
@@ -366,6 +371,7 @@ impl<'a> Attempts<'a> {
     fn choose_among<'c>(
         &self,
         agents: &'c [NodeName],
+        version: ListVersion,
         label: &str,
         target: &DialTarget,
     ) -> Option<&'c NodeName> {
@@ -392,7 +398,8 @@ impl<'a> Attempts<'a> {
 
         if self.choice.prefer == Preference::Near {
             let list = format!("{label}{}", self.choice);
-            let distances = router.distances((list, target.clone(), self.actor.clone()), agents);
+            let key = (list, target.clone(), self.actor.clone());
+            let distances = router.distances(key, version, agents);
             router.keep_near(&mut untried, &distances, target);
         }
         router.choose(&mut untried, target, self.sticky)

@@ -9,6 +9,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeSet, HashMap};
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use mesh_config::{AgentChoice, AgentSelector};
 use mesh_proto::actor::Actor;
@@ -19,11 +20,20 @@ use mesh_proto::target::{DialTarget, Target};
 use parking_lot::{Mutex, MutexGuard};
 use rand::Rng as _;
 use rand::rngs::StdRng;
+use tokio::time::Instant;
 
 use crate::router::Router;
 
 /// The maximum number of candidates of a pattern.
 const CANDIDATES_MAX: usize = 1024;
+
+/// A list with at least this many main agents is *long*.
+const LONG_LIST: usize = 64;
+
+/// A long list is reused for this time even if agents change, as long as one of its agents is ready. A search reads all
+/// agents of its pattern, and hundreds of them change in a second while a fleet reconnects. A ready agent is preferred to
+/// those that have left, so the only effect is that new agents get their traffic, and their sticky clients, later.
+const LONG_LIST_AGE: Duration = Duration::from_millis(250);
 
 /// The maximum number of cached lists of candidates.
 pub(in crate::router) const LISTS_MAX: usize = 4096;
@@ -33,8 +43,11 @@ pub(in crate::router) const LISTS_MAX: usize = 4096;
 pub(in crate::router) type ListKey = (String, DialTarget, Actor);
 
 /// The connected agents of a site or port, each list ordered by name.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Candidates {
+    /// The state from which the lists were made, and when.
+    pub(in crate::router) version: ListVersion,
+    found_at: Instant,
     /// The main agents that the grants allow.
     pub(crate) allowed: Vec<NodeName>,
     /// The standby agents that the grants allow.
@@ -45,6 +58,23 @@ pub(crate) struct Candidates {
     /// The main agents that the grants do not allow. A ready one among them still keeps the standby out of use. Without
     /// a standby, only the first is stored.
     pub(in crate::router) denied_main: Vec<NodeName>,
+}
+
+impl Candidates {
+    /// Whether the lists may be used at `current` although agents have changed, see [`LONG_LIST_AGE`].
+    fn may_lag(&self, current: ListVersion, now: Instant) -> bool {
+        // The settings contain the grants, so their changes always apply at once.
+        self.version.settings == current.settings
+            && self.allowed.len() >= LONG_LIST
+            && now < self.found_at + LONG_LIST_AGE
+    }
+}
+
+/// Two numbers that change with the settings, and with the connected agents.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+pub(in crate::router) struct ListVersion {
+    settings: u64,
+    agents: u64,
 }
 
 /// The condition of a candidate, the best first. One is chosen only if no other has a better condition.
@@ -64,14 +94,14 @@ pub(crate) enum Condition {
     LacksService,
 }
 
-/// Caches lists of candidates until an agent or the settings change.
+/// Caches lists of candidates until an agent or the settings change, and long ones [a little longer](LONG_LIST_AGE).
 #[derive(Debug, Default)]
 pub(in crate::router) struct Chooser(Mutex<ChooserState>);
 
 #[derive(Debug, Default)]
 struct ChooserState {
-    /// The [`Router::candidates_version`] for which `lists` are valid.
-    version: u64,
+    /// The version at which outdated lists were last removed.
+    version: ListVersion,
     lists: HashMap<ListKey, Arc<Candidates>>,
     /// Created for the first choice.
     random: Option<StdRng>,
@@ -95,19 +125,28 @@ impl Router {
         let key = (choice.to_string(), target.clone(), actor.clone());
         // Held during the search, so that concurrent requests search once.
         let mut cache = self.chooser.lock();
-        let version = self.candidates_version();
-        if cache.version != version || cache.lists.len() > LISTS_MAX {
+        let version = ListVersion {
+            settings: self.settings.version(),
+            agents: self.directory.changes.version(),
+        };
+        let may_lag = |list: &Candidates| list.may_lag(version, Instant::now());
+        if cache.version != version {
             cache.version = version;
+            cache.lists.retain(|_, list| may_lag(list));
+        }
+        if let Some(list) = cache.lists.get(&key)
+            && (list.version == version
+                || (may_lag(list) && self.is_any_ready(&list.allowed, target)))
+        {
+            return list.clone();
+        }
+
+        if cache.lists.len() > LISTS_MAX {
             cache.lists.clear();
         }
-        let list = cache.lists.entry(key);
-        list.or_insert_with(|| Arc::new(self.find_candidates(choice, target, actor)))
-            .clone()
-    }
-
-    /// A number that changes whenever the settings or the connected agents change.
-    pub(in crate::router) fn candidates_version(&self) -> u64 {
-        self.settings.version() + self.directory.changes.version()
+        let list = Arc::new(self.find_candidates(choice, target, actor, version));
+        cache.lists.insert(key, list.clone());
+        list
     }
 
     /// Returns the main and the standby agents at any proxy, whatever the grants allow.
@@ -150,6 +189,7 @@ impl Router {
         choice: AgentChoice<'_>,
         DialTarget { protocol, target }: &DialTarget,
         actor: &Actor,
+        version: ListVersion,
     ) -> Candidates {
         let policy = self.settings.policy();
         let permissions = policy.of(&actor.principal, &actor.attributes);
@@ -175,6 +215,8 @@ impl Router {
         let (allowed, denied_main) = split(main, denied_max);
         let (standby, denied_standby) = split(standby, 1);
         Candidates {
+            version,
+            found_at: Instant::now(),
             allowed,
             standby,
             denied: denied_main.first().or(denied_standby.first()).cloned(),
@@ -303,5 +345,34 @@ impl Router {
                 }
             })
             .max()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_long_and_recent_list_outlasts_a_change_of_agents() {
+        let found_at = Instant::now();
+        let version = |settings, agents| ListVersion { settings, agents };
+        let soon = LONG_LIST_AGE / 2;
+        for (agents, current, age, may_lag) in [
+            (LONG_LIST - 1, version(0, 1), Duration::ZERO, false),
+            (LONG_LIST, version(0, 1), soon, true),
+            (LONG_LIST, version(0, 1), LONG_LIST_AGE, false),
+            (LONG_LIST, version(1, 0), Duration::ZERO, false),
+        ] {
+            let list = Candidates {
+                version: version(0, 0),
+                found_at,
+                allowed: vec!["a1".parse().expect("a name"); agents],
+                standby: Vec::new(),
+                denied: None,
+                denied_main: Vec::new(),
+            };
+            let found = list.may_lag(current, found_at + age);
+            assert_eq!(found, may_lag, "{agents} agents, {current:?}, {age:?}");
+        }
     }
 }

@@ -24,10 +24,10 @@ use mesh_proto::target::DialTarget;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::router::balance::candidates::{LISTS_MAX, ListKey};
+use crate::router::balance::candidates::{LISTS_MAX, ListKey, ListVersion};
 use crate::router::{Condition, Router};
 
-/// How long distances are reused while no agent changes. Reading one locks its connection.
+/// How long distances are reused while their list stays the same. Reading one locks its connection.
 const MEASUREMENT_AGE_MAX: Duration = Duration::from_secs(1);
 
 /// The last distances of each list of candidates.
@@ -37,8 +37,8 @@ pub(in crate::router) struct DistanceCache(Mutex<HashMap<ListKey, Measurement>>)
 #[derive(Debug)]
 struct Measurement {
     at: Instant,
-    /// The [`Router::candidates_version`] at the time of the measurement.
-    version: u64,
+    /// The version of the measured list.
+    version: ListVersion,
     distances: Arc<Distances>,
 }
 
@@ -97,9 +97,13 @@ impl Router {
             .min()
     }
 
-    /// Returns the recent distances of `agents`, which are the list of `key`.
-    pub(in crate::router) fn distances(&self, key: ListKey, agents: &[NodeName]) -> Arc<Distances> {
-        let version = self.candidates_version();
+    /// Returns the recent distances of `agents`, which are the list of `key` at `version`.
+    pub(in crate::router) fn distances(
+        &self,
+        key: ListKey,
+        version: ListVersion,
+        agents: &[NodeName],
+    ) -> Arc<Distances> {
         // Held during the measurement, so that concurrent requests measure once.
         let mut cache = self.distances.0.lock();
         let earlier = match cache.get(&key) {
