@@ -91,6 +91,16 @@ fn jitter_and_loss_cost_little_rate() -> Result {
 }
 
 #[test]
+fn jitter_that_begins_during_a_download_costs_little_rate() -> Result {
+    let mut radio = profile("radio")?;
+    radio.first = radio.first.batching(Duration::ZERO);
+    run(
+        "jitter_that_begins_during_a_download_costs_little_rate",
+        async |world| fills(world, &radio, 0.8, 140 * MS).await,
+    )
+}
+
+#[test]
 fn the_queue_of_a_slow_line_stays_short() -> Result {
     fills_each(
         "the_queue_of_a_slow_line_stays_short",
@@ -100,6 +110,21 @@ fn the_queue_of_a_slow_line_stays_short() -> Result {
             ("short-queue", 0.85, 50),
         ],
     )
+}
+
+/// A probe adds 37 ms to this queue, which must be gone for most of the time.
+#[test]
+fn the_queue_of_a_long_line_stays_short() -> Result {
+    let link = Link::latency(75 * MS).limited(30_000_000, 562_500);
+    run("the_queue_of_a_long_line_stays_short", async |world| {
+        fills(
+            world,
+            &Profile::steady("long", link.clone()),
+            0.88,
+            165 * MS,
+        )
+        .await
+    })
 }
 
 #[test]

@@ -49,6 +49,7 @@ mod path;
 mod round;
 
 use std::any::Any;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -98,6 +99,9 @@ const PROBING_WINDOW_GAIN: f64 = 1.5;
 
 /// One in this many rounds is a probe. The model keeps the rate that a probe has found for longer than such a cycle.
 const CYCLE_ROUNDS: u8 = 6;
+
+/// The rounds of the cycle that show the queue of its probe: it grows in the first, and the other two shorten it.
+const PROBED_ROUNDS: RangeInclusive<u8> = 1..=3;
 
 /// A path is calm after this many rounds without congestion. They include two probes.
 const CALM_ROUNDS: u8 = 2 * CYCLE_ROUNDS + 2;
@@ -170,7 +174,7 @@ pub(super) struct Bbr {
     search: Option<Search>,
     /// The rounds since the last search ended.
     rounds_since_search: u8,
-    /// The position in the cycle of [`CYCLE_ROUNDS`]. The round at 0 is the probe.
+    /// The position in the cycle of [`CYCLE_ROUNDS`]. The round at 0 is the probe, unless it meets a drain.
     cycle_position: u8,
     /// The rounds since the last congestion: heavy loss, an ECN mark or an overflow.
     calm_rounds: u8,
@@ -256,7 +260,7 @@ impl Bbr {
             Some(search) => self.search_window(search),
             // A probe also widens the window. If acknowledgements wait in a queue in the other direction, the window is
             // the limit, and a higher pace alone would find nothing.
-            None if self.cycle_position == 0 && self.is_calm() && self.late.is_none() => {
+            None if self.is_probing() && self.is_calm() && self.late.is_none() => {
                 (PROBING_WINDOW_GAIN * self.steady_window()).min(self.ceiling.bytes())
             }
             None => self.steady_window().min(self.ceiling.bytes()),
@@ -338,13 +342,25 @@ impl Bbr {
         let is_full = in_flight > self.path.bytes_in(self.path.base() + self.path.jitter());
         if !is_full && self.round.is_app_limited && !self.had_heavy_loss {
             BURST_GAIN
-        } else if self.cycle_position == 0 || (!is_full && self.is_calm()) {
+        } else if self.is_probing() || (!is_full && self.is_calm()) {
             PROBING_GAIN
         } else if is_full {
             SHORTENING_GAIN
         } else {
             HOLDING_GAIN
         }
+    }
+
+    /// Returns whether this round is a probe. The cycle waits for a drain, so the probe must wait too, or it would last
+    /// for several rounds.
+    fn is_probing(&self) -> bool {
+        self.cycle_position == 0 && !self.path.has_drained_since(self.round.began)
+    }
+
+    /// Returns whether the queue of a probe spreads the packets of this round. If that counted as jitter, the sender
+    /// would keep a queue of the same length. It does not probe while it searches or competes.
+    fn shows_probe(&self) -> bool {
+        PROBED_ROUNDS.contains(&self.cycle_position) && self.search.is_none() && !self.competes()
     }
 
     /// Returns the window during a search. It is a multiple of what the path has delivered, so it grows with the rate.
@@ -387,7 +403,7 @@ impl Bbr {
         // A round that the application or a drain has limited can only show that the rate is higher than assumed.
         if self.is_busy && !has_drained {
             self.path.add_rate(rate);
-            if self.late.is_none() {
+            if self.late.is_none() && !self.shows_probe() {
                 self.path.add_spread(round.slowest - round.quickest);
             }
         } else if rate > former_rate {

@@ -20,7 +20,7 @@
 
 use std::time::{Duration, Instant};
 
-/// The number of rounds for which the model keeps a rate, and for which it keeps a spread.
+/// The number of rounds for which the model keeps a rate, and the number of spreads that it keeps.
 const RATE_ROUNDS: usize = 8;
 const JITTER_ROUNDS: usize = 4;
 
@@ -56,7 +56,7 @@ const HIGH_JITTER_MIN: Duration = Duration::from_millis(10);
 pub(super) struct PathModel {
     /// The rates of the last rounds in bytes per second, newest first.
     rates: [f64; RATE_ROUNDS],
-    /// The spreads of the last rounds, newest first.
+    /// The spreads of the last busy rounds that no probe has disturbed, newest first.
     spreads: [Duration; JITTER_ROUNDS],
     /// The spread of the last drain if it was large, and otherwise zero.
     ///
