@@ -10,6 +10,7 @@ use mesh_harness::sim::{Link, NodeId, Service, World, run};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::task::JoinSet;
 
+use super::distance::Path;
 use super::sharing::count;
 
 const MS: Duration = Duration::from_millis(1);
@@ -112,4 +113,34 @@ fn a_steady_stream_does_not_stall() -> Result {
         })?;
     }
     Ok(())
+}
+
+/// On a longer path, the backlog of a download takes several round trips, so streams must take turns by packet.
+#[test]
+fn a_response_does_not_wait_for_the_backlog_of_a_longer_path() -> Result {
+    const RESPONSE_BYTES: usize = 100 << 10;
+    let link = Link::latency(10 * MS).limited(400_000_000, 1_000_000);
+    run(
+        "a_response_does_not_wait_for_the_backlog_of_a_longer_path",
+        async |world| {
+            let mut path = Path::start(world, link.clone()).await?;
+            world.serve_loopback(path.agent, 80, Service::Source(RESPONSE_BYTES as u64))?;
+            for _ in 0..4 {
+                path.download(world).await?;
+            }
+            world.run_for(600 * MS).await;
+
+            let mut times = Vec::new();
+            for _ in 0..9 {
+                let began = world.elapsed();
+                let mut stream = world.dial(path.proxy, path.agent, "127.0.0.1:80").await?;
+                stream.read_exact(&mut vec![0; RESPONSE_BYTES]).await?;
+                times.push(world.elapsed() - began);
+            }
+            times.sort_unstable();
+            // A round trip, a short queue, and 10 ms for the response at a fifth of the rate.
+            ensure!(times[times.len() / 2] < 50 * MS, "{times:?}");
+            Ok(())
+        },
+    )
 }
