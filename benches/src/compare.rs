@@ -16,14 +16,13 @@ use std::time::{Duration, Instant};
 use anyhow::Context as _;
 use clap::builder::PossibleValuesParser;
 use clap::{Args, ValueEnum};
-use tokio::signal::unix::{SignalKind, signal};
 
 use self::over::Over;
 use self::peers::Peer;
 use self::phases::Bench;
 use self::times::Times;
 use crate::loads::https::CASES;
-use crate::machine::Machine;
+use crate::machine::{Machine, until_signal};
 use crate::report::{Report, chart};
 use crate::service::Service;
 use crate::subjects::Subject;
@@ -176,20 +175,9 @@ pub(crate) fn run(args: &CompareArgs) -> anyhow::Result<()> {
         .worker_threads(WORKERS)
         .enable_all()
         .build()?;
-    let outcome = runtime.block_on(async {
-        let (mut terminate, mut interrupt) = (
-            signal(SignalKind::terminate())?,
-            signal(SignalKind::interrupt())?,
-        );
-        // Dropping the measurement kills its processes and deletes its namespaces.
-        tokio::select! {
-            report = measure(args, machine) => report.map(Some),
-            _ = terminate.recv() => Ok(None),
-            _ = interrupt.recv() => Ok(None),
-        }
-    });
+    let outcome = runtime.block_on(until_signal(measure(args, machine)));
     runtime.shutdown_background();
-    let report = outcome?.context("interrupted by a signal")?;
+    let report = outcome?;
     if let Some(file) = &args.json {
         fs::write(file, report.json()?).with_context(|| file.display().to_string())?;
     }

@@ -3,9 +3,11 @@
 use std::fs;
 use std::process::Command;
 
+use anyhow::bail;
 use nix::sched::{CloneFlags, unshare};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use serde::Serialize;
+use tokio::signal::unix::{SignalKind, signal};
 
 use crate::process::run;
 
@@ -83,7 +85,7 @@ impl Machine {
             .worker_threads(2)
             .enable_all()
             .build()?;
-        let outcome = runtime.block_on(measurement(machine));
+        let outcome = runtime.block_on(until_signal(measurement(machine)));
         runtime.shutdown_background();
         outcome
     }
@@ -92,6 +94,20 @@ impl Machine {
     pub(crate) fn is_root() -> bool {
         nix::unistd::geteuid().is_root()
     }
+}
+
+/// Runs `measurement` until SIGTERM or SIGINT arrives. Dropping it then kills its processes and deletes its namespaces.
+pub(crate) async fn until_signal<T>(
+    measurement: impl Future<Output = anyhow::Result<T>>,
+) -> anyhow::Result<T> {
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    tokio::select! {
+        outcome = measurement => return outcome,
+        _ = terminate.recv() => {}
+        _ = interrupt.recv() => {}
+    }
+    bail!("interrupted by a signal")
 }
 
 fn read(path: &str) -> Option<String> {
