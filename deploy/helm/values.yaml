@@ -85,6 +85,8 @@ proxy:
   # By default, proxies prefer different nodes.
   topologySpreadConstraints: []
   priorityClassName: ""
+  # Keep it above `proxy.drain_deadline` in the config, which a large fleet needs to raise.
+  terminationGracePeriodSeconds: 45
   podAnnotations: {}
   podLabels: {}
   extraEnv: []

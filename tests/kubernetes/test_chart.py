@@ -201,6 +201,11 @@ class Chart(unittest.TestCase):
             self.assertIn(volume, pod["volumes"])
             self.assertIn(mount, container["volumeMounts"])
 
+    def test_proxies_can_get_more_time_to_drain(self):
+        chart = objects(f"{TEMPLATE} --set proxy.terminationGracePeriodSeconds=165")
+        pod = chart["StatefulSet/mesh/proxy"]["spec"]["template"]["spec"]
+        self.assertEqual(pod["terminationGracePeriodSeconds"], 165)
+
     def test_proxies_mount_the_key_of_an_account_binding(self):
         pod = objects(f"{TEMPLATE} --set proxy.eabSecret=ca")["StatefulSet/mesh/proxy"]["spec"]["template"]["spec"]
         self.assertIn({"name": "eab", "secret": {"secretName": "ca", "defaultMode": 0o440}}, pod["volumes"])

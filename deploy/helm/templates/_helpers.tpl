@@ -61,7 +61,7 @@ metadata:
 spec:
   enableServiceLinks: false
   # Above drain_deadline (30s).
-  terminationGracePeriodSeconds: 45
+  terminationGracePeriodSeconds: {{ $own.terminationGracePeriodSeconds | default 45 | int }}
   securityContext: {{- toYaml $root.Values.podSecurityContext | nindent 4 }}
   {{- with $root.Values.imagePullSecrets }}
   imagePullSecrets: {{- toYaml . | nindent 4 }}
