@@ -57,7 +57,7 @@ jobs:
       - run: '"programs/$CPU/mesh" demo --check'
       # deploy/release would refuse a program without this text, and then build nothing for Linux.
       - run: LC_ALL=C grep -qaF "$("programs/$CPU/mesh" --version | cut -d ' ' -f 2) (${GITHUB_SHA:0:12}" "programs/$CPU/mesh"
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: macos-${{ matrix.cpu }}
           path: programs
@@ -85,10 +85,10 @@ jobs:
           fetch-depth: 0
           persist-credentials: false
       # For oauth2-proxy.
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v7
         with:
           pattern: macos-*
           merge-multiple: true
@@ -97,7 +97,7 @@ jobs:
         with:
           run: tests/release/run
           arguments: --arch x86_64 --arch aarch64 --arch arm ${{ hashFiles('programs/*/mesh') && '--macos programs' || '' }}
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: dist
           path: target/dist
@@ -114,7 +114,7 @@ jobs:
       - uses: dtolnay/rust-toolchain@1.95.0
       - run: sudo apt-get update && sudo apt-get install -y gcc-mingw-w64-x86-64 nasm zip
       - run: deploy/release --windows
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: built-windows
           path: target/dist
@@ -131,12 +131,12 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v7
         with:
           name: dist
           path: target/dist
       # Its checksums replace those for Linux.
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v7
         with:
           name: built-windows
           path: target/dist
@@ -147,7 +147,7 @@ jobs:
           additional-packages: openssh-server
       - run: tests/windows/runner.ps1 -Dist target/dist
         shell: pwsh
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: tested-windows
           path: target/dist/*.zip
