@@ -12,7 +12,7 @@
 //! cargo run --release -p mesh-benches -- fleet
 //! ```
 //!
-//! `docs/reference/performance.md` describes the method of `compare`, and its results.
+//! `benches/README.md` describes the method, and `docs/reference/performance.md` has the results.
 //!
 //! | module | contents |
 //! |---|---|
