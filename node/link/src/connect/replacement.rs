@@ -1,6 +1,8 @@
 //! Decides when a dialer replaces an open connection by a new one to the same proxy.
 //!
 //! The dialer connects first. New streams then use the new connection, and the previous one closes after its last stream.
+//! If an agent later loses the new connection, the previous one does not take over: its streams continue, but the agent
+//! counts as disconnected.
 
 use std::sync::Arc;
 use std::time::Duration;

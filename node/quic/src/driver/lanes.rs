@@ -5,6 +5,9 @@
 //! window. So a stream that needs more continues on a *lane*, a unidirectional stream with a window of its own. When
 //! that window is full too, the stream continues on the next lane.
 //!
+//! In quinn-proto 0.11.19, that bound is 1,024 pieces of unread data in one stream. Many hundreds of short packets per
+//! round trip can still reach it, with heavy loss or a whole window of tiny packets.
+//!
 //! 1. The receiver finds that a stream's reader keeps up with a long path ([`tuning`]). It sends a *permit*, a short
 //!    unidirectional stream that states how many lanes the sender may open.
 //! 2. The sender opens a lane when the stream's window is full and the connection has nothing else to send, so lanes

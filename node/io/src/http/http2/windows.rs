@@ -8,6 +8,9 @@
 //!
 //! Credit cannot be revoked, and h2 gives the peer new credit for all data that is read or dropped. The growth for
 //! stalled data therefore ends before h2 can do so. Otherwise it could not return to the budget while the peer stays.
+//!
+//! Some memory is outside the budget for the same reason. If a target does not read uploads, a client can leave 4 MiB
+//! unread per connection. If the target has read earlier uploads, the client can leave that much more, up to 32 MiB.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
