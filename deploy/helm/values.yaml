@@ -1,5 +1,10 @@
 # docs/guides/kubernetes.md creates the Secrets that these values name. The chart itself creates none.
+#
 # An empty key means none, or off. For a section, and for a value that the chart cannot do without, it means the default.
+# - Names, sizes and numbers that the chart needs keep their defaults, as do the Service's `type` and `protocols`.
+# - An empty agent.who, agent.access.group or agent.tap.volumes means no user, no group or no volumes.
+# - With an empty `resources` or `podSecurityContext`, or an empty key in them, the pods do not get that setting.
+# - An empty required key in a list's entry is an error, and so is an empty claim of `sso`.
 
 image:
   repository: registry.example.com/mesh
@@ -14,6 +19,7 @@ imagePullSecrets: []
 commonLabels: {}
 
 # The deny list of the proxies and the signer, as in ["user:alice"]. A change restarts no pod.
+# `mesh certs deny` cannot write this list.
 deny: []
 
 proxy:
@@ -37,15 +43,19 @@ proxy:
   # The address for other proxies, and for agents that reach pods. With IPv6: "[$(POD_IP)]:7443", and in `config`,
   # set quic.listen and each component's metrics.listen to [::] with their ports, 7443 and 7481.
   advertise: "$(POD_IP):7443"
-  # The Service `agents`, for agents and users outside the cluster.
+  # The Service `agents`, for agents and users outside the cluster. It has `port`, 8443 for kubectl, and `extraPorts`.
+  # The directory `examples` has values for common load balancers.
   service:
     type: LoadBalancer
     port: 7443
     # The protocols of that port: UDP for QUIC, and TCP for the WebSocket of clients whose network blocks UDP.
+    # With [UDP], those clients cannot connect. With [TCP], all clients outside the cluster use WebSocket.
     protocols: [UDP, TCP]
-    # 0 lets Kubernetes choose.
+    # 0 lets Kubernetes choose. After you add a protocol or join two Services, it can choose different ports for UDP and
+    # TCP, so set a number if the type is NodePort.
     nodePort: 0
     annotations: {}
+    # An empty key means Cluster, with which proxies see the addresses of nodes instead of those of clients.
     externalTrafficPolicy: Local
     externalIPs: []
     loadBalancerIP: ""
@@ -61,7 +71,8 @@ proxy:
   udpService:
     enabled: false
     nodePort: 0
-    # Added to those of `service`. The value "" removes one of those.
+    # Added to those of `service`. The value "" removes one of those. Override or remove those that must be unique, such
+    # as a DNS name.
     annotations: {}
     externalIPs: []
     loadBalancerIP: ""
@@ -119,6 +130,7 @@ agent:
   # The users whose sessions also get the values of Secrets.
   secretsFor: []
   # Lets sessions intercept those workloads and mount their persistent volumes, by ephemeral containers.
+  # It needs Kubernetes 1.30.
   tap:
     enabled: false
     # Also requests without the session's flag, and whole connections.
@@ -172,6 +184,7 @@ sso:
     secret: ""
     key: client-secret
   # A second client at the provider, with which people log in at the sites that have auth.sso in proxy.config.
+  # The proxies then get a login_url, and Helm prints the redirect address to register at the provider.
   webClientId: ""
   # An existing Secret in signer.namespace with that client's secret.
   webClientSecret:
@@ -182,6 +195,7 @@ sso:
   # The HTTPS port at which browsers reach `host` and those sites.
   webPort: 443
   # An existing Secret in signer.namespace with the private key of an ssh CA. Logins then include an ssh certificate.
+  # `ssh-keygen -t ed25519 -N '' -f ssh-ca` creates the key, and the file ssh-ca.pub for `mesh setup ssh`.
   sshCa:
     secret: ""
     key: ssh-ca
@@ -195,6 +209,7 @@ sso:
   # If the signer cannot fetch the issuer's keys, add `jwks`, which has the form of `ca`.
   workloads: []
   # A further CA for the issuers' HTTPS certificates: { text: PEM }, or { configMap: NAME, key: KEY } in signer.namespace.
+  # Helm's --set-file can fill `text`.
   ca: {}
   # The other keys of [sso] in docs/reference/config.md. Empty values keep their defaults.
   scopes: []
@@ -216,6 +231,7 @@ podSecurityContext:
 # Admits connections only to the ports of the chart's Services, and to metrics only from one namespace.
 networkPolicy:
   enabled: true
+  # If it is empty, no namespace can read the metrics.
   monitoringNamespace: monitoring
 
 # For the Prometheus operator.
@@ -230,13 +246,15 @@ prometheusRule:
   enabled: false
   # Those that the `ruleSelector` of your Prometheus requires.
   labels: {}
-  # The address of docs/ALERTS.md or of your copy, to which each `runbook_url` adds its anchor. If it is empty, they
-  # lead to the repository.
+  # The address of docs/ALERTS.md or of your copy, such as https://docs.example.com/ALERTS.html. Each `runbook_url` adds
+  # its anchor. If it is empty, those of a published chart lead to the repository.
   runbookUrl: ""
 
 # The dashboard, as a ConfigMap for Grafana's sidecar. Enable it in only one release.
+# The sidecar must watch the release's namespace.
 grafanaDashboard:
   enabled: false
   # In addition to `grafana_dashboard: "1"`, whose value you can change here.
   labels: {}
+  # Of the ConfigMap, such as the one for the dashboard's folder.
   annotations: {}

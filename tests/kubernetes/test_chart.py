@@ -380,12 +380,13 @@ class Chart(unittest.TestCase):
 
     def test_values_of_the_guide_for_load_balancers(self):
         section = (REPOSITORY / "docs/guides/kubernetes.md").read_text().split("\n## Load balancers\n")[1].split("\n## ")[0]
-        examples = dict(re.findall(r"(?s)\n### (\w+)\n.*?```yaml\n(.*?)```", section))
+        examples = dict(re.findall(r"\[(\w+)\]\(\.\./\.\./(deploy/helm/examples/\w+\.yaml)\)", section))
         self.assertEqual(list(examples), ["EKS", "GKE", "AKS", "MetalLB"])
-        for name, text in examples.items():
+        self.assertEqual({DIRECTORY / path for path in examples.values()}, set(DIRECTORY.glob("deploy/helm/examples/*")))
+        for name, path in examples.items():
             with self.subTest(name):
-                (DIRECTORY / "cloud.yaml").write_text(text)
-                chart = objects(f"{TEMPLATE} -f cloud.yaml")
+                text = (DIRECTORY / path).read_text()
+                chart = objects(f"{TEMPLATE} -f {path}")
                 services = {key.split("/")[2]: it for key, it in chart.items() if key.startswith("Service/mesh/agents")}
                 split = {"agents": ["7443/TCP"], "agents-udp": ["7443/UDP"]}
                 self.assertEqual(ports(services), {"agents": ["7443/UDP", "7443/TCP"]} if name == "EKS" else split)
@@ -528,6 +529,24 @@ class Chart(unittest.TestCase):
         lines = author.run("helm show chart deploy/helm").splitlines()
         self.assertIn(f"version: {version}", lines)
         self.assertIn(f"appVersion: {version}", lines)
+
+    def test_oldest_versions_of_kubernetes(self):
+        for values, oldest, before, text in (
+            (f"{EVERYTHING},{MONITORING},agent.tap.enabled=false", "1.24.0", "1.23.17", "requires kubeVersion"),
+            (TAP, "1.30.0", "1.29.15", "agent.tap needs Kubernetes 1.30"),
+        ):
+            command = f"{TEMPLATE} --set '{values}' --kube-version"
+            for suffix in "", "-eks-1", "-gke.100", "+k3s1":
+                with self.subTest(oldest + suffix):
+                    author.run(f"{command} {oldest}{suffix}")
+                    result = author.attempt(f"{command} {before}{suffix}")
+                    self.assertEqual((result.returncode, result.stdout), (1, ""))
+                    self.assertIn(text, result.stderr)
+
+    def test_readme_needs_no_file_outside_the_chart(self):
+        readme = author.run("helm show readme deploy/helm")
+        self.assertIn("helm install", readme)
+        self.assertNotRegex(readme, r"\]\(|https?://")
 
     def test_releases_in_two_namespaces_share_no_object(self):
         first, second = (objects(f"{TEMPLATE}-{it} --set '{EVERYTHING},signer.namespace={it}'") for it in "ab")

@@ -44,6 +44,9 @@
   {{- if and (or $agent.tap.enabled $agent.secretsFor $agent.extraKinds $agent.otherContainers $agent.podPorts) (not $agent.develop) }}
     {{- fail "agent.tap, agent.secretsFor, agent.extraKinds, agent.otherContainers and agent.podPorts apply to the namespaces of agent.develop: name at least one" }}
   {{- end }}
+  {{- if and $agent.tap.enabled (semverCompare "<1.30.0-0" .Capabilities.KubeVersion.Version) }}
+    {{- fail (printf "agent.tap needs Kubernetes 1.30 or later for the admission policy that confines it, but the version is %s: upgrade the cluster, or turn agent.tap.enabled off" .Capabilities.KubeVersion.Version) }}
+  {{- end }}
   {{- if and $agent.enrol (or $agent.access.enabled $agent.develop) }}
     {{- fail "agent.enrol: kubectl and sessions need one agent with a fixed name; use a file of `mesh certs bundle agent`" }}
   {{- end }}
