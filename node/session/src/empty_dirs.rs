@@ -1,4 +1,7 @@
 //! Gives a session a private, writable directory for each `emptyDir` of a pod.
+//!
+//! In a network namespace it is in memory, and only the session sees it. In a container it is an ordinary directory
+//! with the mode 0700.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, Permissions, TryLockError};

@@ -1,4 +1,7 @@
 //! The host names that the Services of a namespace define, and the ports that clients use with them.
+//!
+//! A headless or `ExternalName` Service that declares no ports inherits those of a pod, or of the Service that it
+//! names.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

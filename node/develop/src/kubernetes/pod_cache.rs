@@ -1,4 +1,6 @@
 //! The pods that sessions and taps use. Each query has one watch, which begins with its first use.
+//!
+//! Without the right to watch pods, the agent lists them every 20 s, or less often if there are over 200.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -6,6 +6,9 @@
 //! | `service.rs` | follows the pods of one Service |
 //! | `channel.rs` | the agent's end of the channel to one tap |
 //! | `coverage.rs` | what a session learns about the pods |
+//!
+//! An intercept continues if its Service gains a port, or is deleted and created again. An intercept of `NAME` follows
+//! the default port, and keeps its port while there is no default.
 
 mod channel;
 mod coverage;

@@ -1,4 +1,7 @@
 //! The plans of all channels of a tap, by port. Several Services, and several agents, may use one port.
+//!
+//! The kubelet's probes are never intercepted. The tap recognizes them by their `User-Agent`, or by their path and the
+//! node's address.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

@@ -1,4 +1,9 @@
 //! Merges a context into a kubeconfig. Like `kubectl config`, it keeps all other values, but not comments.
+//!
+//! The file can be YAML or JSON, in UTF-8 or UTF-16. It is written in UTF-8 with the mode 0600, and with its aliases
+//! expanded. As for kubectl, only the first YAML document and the last value of a repeated key count. Later documents
+//! stay unchanged. If the rewrite would drop a value that kubectl ignores, as after `cat a b > config`, the old text is
+//! first saved as `config.backup-1`, or under the next free number.
 
 mod document;
 mod yaml;

@@ -1,4 +1,7 @@
 //! The variables by which a pod finds the Services of its namespace, such as `DB_SERVICE_HOST`.
+//!
+//! They contain the cluster IP, or the service's name where the session cannot route that IP. A `[[service]]` gets only
+//! the variables for its host and its port.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
