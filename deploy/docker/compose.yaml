@@ -1,12 +1,15 @@
 # An example: two proxies, an agent, a web server that only the agent can reach, and Prometheus.
-# First create the certificates, from this directory; they are stored in a volume:
+# First create the CA, from this directory. Its key stays in the volume mesh_certs, which no running node mounts:
 #
 #   docker compose run --rm certs init --cluster example.com --dir .
-#   docker compose run --rm certs issue proxy proxy-1 --dir .
-#   docker compose run --rm certs issue proxy proxy-2 --dir .
-#   docker compose run --rm certs issue agent a1 --dir .
 #
-# then `docker compose up --detach`. Either proxy reaches the web server:
+# Write a join file into the volume of each node:
+#
+#   docker compose run --rm --volume mesh_certs:/ca:ro proxy-1 certs bundle proxy proxy-1 --dir /ca --output node.join
+#   docker compose run --rm --volume mesh_certs:/ca:ro proxy-2 certs bundle proxy proxy-2 --dir /ca --output node.join
+#   docker compose run --rm --volume mesh_certs:/ca:ro agent certs bundle agent a1 --proxy proxy-1 --dir /ca --output node.join
+#
+# Then run `docker compose up --detach`. Either proxy reaches the web server:
 #
 #   curl http://127.0.0.1:8123/client/a1/http/web/
 #   curl http://127.0.0.1:8124/client/a1/http/web/
@@ -41,10 +44,8 @@ services:
     <<: *node
     command: [--config, /etc/mesh/proxy.toml]
     environment:
-      MESH__TLS__CERT: /certs/proxy-1.pem
-      MESH__TLS__KEY: /certs/proxy-1.key
       MESH__QUIC__ADVERTISE: proxy-1:7443
-    volumes: ["./proxy.toml:/etc/mesh/proxy.toml:ro", "certs:/certs:ro", "proxy-1:/var/lib/mesh"]
+    volumes: ["./proxy.toml:/etc/mesh/proxy.toml:ro", "proxy-1:/var/lib/mesh"]
     ports: ["127.0.0.1:8123:8123"]
     networks: [public]
 
@@ -52,17 +53,15 @@ services:
     <<: *node
     command: [--config, /etc/mesh/proxy.toml]
     environment:
-      MESH__TLS__CERT: /certs/proxy-2.pem
-      MESH__TLS__KEY: /certs/proxy-2.key
       MESH__QUIC__ADVERTISE: proxy-2:7443
-    volumes: ["./proxy.toml:/etc/mesh/proxy.toml:ro", "certs:/certs:ro", "proxy-2:/var/lib/mesh"]
+    volumes: ["./proxy.toml:/etc/mesh/proxy.toml:ro", "proxy-2:/var/lib/mesh"]
     ports: ["127.0.0.1:8124:8123"]
     networks: [public]
 
   agent:
     <<: *node
     command: [--config, /etc/mesh/agent.toml]
-    volumes: ["./agent.toml:/etc/mesh/agent.toml:ro", "certs:/certs:ro"]
+    volumes: ["./agent.toml:/etc/mesh/agent.toml:ro", "agent:/var/lib/mesh"]
     networks: [public, private]
 
   web:
@@ -82,5 +81,7 @@ networks:
 
 volumes:
   certs:
+    name: mesh_certs
   proxy-1:
   proxy-2:
+  agent:

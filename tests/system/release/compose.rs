@@ -41,21 +41,21 @@ impl Compose {
         service.with_context(|| format!("no service {name}"))
     }
 
-    /// The volume's directory on this host.
+    /// The directory on this host of the volume with this key or name.
     fn volume(&self, name: &str) -> Result<PathBuf> {
-        ensure!(
-            self.file["volumes"].get(name).is_some(),
-            "no volume {name} is declared"
-        );
-        Ok(self.volumes.path().join(name))
+        let mut volumes = self.file["volumes"].as_object().into_iter().flatten();
+        let (key, _) = volumes
+            .find(|(key, volume)| *key == name || volume["name"] == name)
+            .with_context(|| format!("no volume {name} is declared"))?;
+        Ok(self.volumes.path().join(key))
     }
 
     /// The container of a service, with its files. A new volume starts with the image's content of that directory.
-    fn container(&self, name: &str) -> Result<Container> {
+    fn container(&self, name: &str, further_volume: Option<String>) -> Result<Container> {
         let service = self.service(name)?;
         ensure!(service["image"] == "mesh", "{service}");
         let mut container = Container::new()?;
-        for volume in texts(&service["volumes"]) {
+        for volume in texts(&service["volumes"]).into_iter().chain(further_volume) {
             let mut parts = volume.split(':');
             let (from, to) = parts.next().zip(parts.next()).context("no volume")?;
             if from.starts_with('.') {
@@ -87,25 +87,38 @@ impl Compose {
         Ok(container)
     }
 
-    /// Does what `docker compose run --rm NAME ARGS` does.
-    fn run(&self, name: &str, args: &str) -> Result {
-        let container = self.container(name)?;
-        let entrypoint = texts(&self.service(name)?["entrypoint"]);
-        let args = args.split_whitespace().map(str::to_owned);
-        let args: Vec<_> = entrypoint.into_iter().chain(args).collect();
+    /// Does what `docker compose run --rm [--volume VOLUME] NAME ARGS` does. `line` is the text after `--rm`.
+    fn run(&self, line: &str) -> Result {
+        let mut words = line.split_whitespace().map(str::to_owned).peekable();
+        let further_volume = words.next_if_eq("--volume").and_then(|_| words.next());
+        let name = words.next().context("no service")?;
+        let container = self.container(&name, further_volume)?;
+        let mut args = self.entrypoint(&name)?;
+        args.extend(words);
         container.run(&args)?.must()?;
-        // Copies the files that the command wrote back to the volume.
-        let volume = self.volume("certs")?;
+        // Copies the files that the command wrote back to the volume, which has the name of the service.
+        let volume = self.volume(&name)?;
         fs::remove_dir_all(&volume)?;
         let written = container.at("/var/lib/mesh");
         run(programs::command("cp")?.arg("-a").arg(written).arg(volume))?.must()?;
         Ok(())
     }
 
+    fn entrypoint(&self, name: &str) -> Result<Vec<String>> {
+        let own = self.service(name)?.get("entrypoint");
+        Ok(own.map_or_else(|| vec!["/usr/bin/mesh".to_owned()], texts))
+    }
+
+    /// Starts a node, which must have no private key but its own.
     fn start(&self, lan: &Lan, name: &str) -> Result<Running> {
-        let mut args = vec!["/usr/bin/mesh".to_owned()];
+        let container = self.container(name, None)?;
+        let keys = run(programs::command("grep")?
+            .args(["--recursive", "--files-with-matches", "-I", "PRIVATE KEY"])
+            .current_dir(container.at("")))?;
+        ensure!(keys.text() == "var/lib/mesh/node.join\n", "{keys:?}");
+        let mut args = self.entrypoint(name)?;
         args.extend(texts(&self.service(name)?["command"]));
-        self.container(name)?.start(lan, name, &args)
+        container.start(lan, name, &args)
     }
 }
 
@@ -115,8 +128,8 @@ fn compose_services_form_a_mesh() -> Result {
     let compose = Compose::read()?;
     let mut certificates = 0;
     for line in compose.text.lines() {
-        if let Some(args) = line.strip_prefix("#   docker compose run --rm certs ") {
-            compose.run("certs", args)?;
+        if let Some(args) = line.strip_prefix("#   docker compose run --rm ") {
+            compose.run(args)?;
             certificates += 1;
         }
     }
