@@ -26,7 +26,7 @@ class Mesh < Formula
     <<~TEXT
       To start an agent at boot, run `sudo mesh setup agent`. The one of `brew services`, which
       #{etc}/mesh/agent.toml configures, cannot reach the local network since macOS 15.
-      #{opt_prefix}/share/doc/mesh/docs/start/install.md has an example.
+      See #{opt_prefix}/share/doc/mesh/docs/start/install.md.
     TEXT
   end
 

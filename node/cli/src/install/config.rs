@@ -25,7 +25,7 @@ pub struct ConfigArgs {
 
 #[derive(Debug, Subcommand)]
 enum Verb {
-    /// Write a config file to start from, in which every key is explained.
+    /// Print a config file to start from, in which every key is explained.
     Init(init::InitArgs),
     /// List all errors of a configuration, each with its place and remedy.
     Check(CheckArgs),
