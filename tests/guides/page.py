@@ -1,4 +1,37 @@
-"""Reads the steps of a page, and compares their output."""
+"""Reads the steps of a page, and compares their output.
+
+The first line of a block names its hosts. A block without such a line fails the page, unless it is output or is
+skipped.
+
+    # On a1                             runs the block with `bash -e -o pipefail`. The directory and the exported
+                                        variables persist
+    # On a1 and a2                      does the same on each host
+    # On a1, after a few seconds        repeats the block until it succeeds and prints the expected output. All other
+                                        blocks run once
+    # On laptop, in a second terminal   runs the block in the background
+    # On a1, write FILE                 writes the file
+    # On a1, add to FILE                appends to the file
+    # On a1, change in FILE             sets TOML keys. A `[[table]]` replaces the one with the same `name`, `listen`,
+                                        `who` or `cluster`
+
+A `text` block after a command is its expected output. Its lines must appear in that order, and `…` matches any text
+within a line.
+
+A comment such as `<!-- test: fails; numbers vary -->` before a block sets options:
+
+    fails          expects a nonzero exit status
+    timeout 90     waits for at least this many seconds
+    background     runs the block in the background
+    numbers vary   lets each number in the output match any other
+    skip: REASON   does not run the block. The reason names the test that does, or the outside service that it needs
+
+Three comments are steps of their own:
+
+- A comment whose first line is `<!-- test: on a1` contains commands that the reader does not see, for fixtures and
+  further assertions. With `on a1; retry`, they are repeated until they succeed.
+- `<!-- test: stop laptop -->` sends Ctrl-C to a host's background blocks.
+- `<!-- test: follow PAGE, HEADING -->` runs a section of another page.
+"""
 
 import re
 import textwrap

@@ -2,6 +2,14 @@
 #Requires -RunAsAdministrator
 # Tests the zip archive of a release on real Windows, for what Wine cannot show. The release's Linux binary is the proxy
 # and the signer, in WSL 2. This adds a user and changes ~/.ssh, so run it only on a disposable machine.
+#
+# Run it as `tests/windows/runner.ps1 -Dist DIR`. It needs Git for Windows, and openssh-server in WSL 2. It checks:
+#
+# - the service: its account and start type, a restart after a kill and after an exit with an error, the drain at a
+#   stop, an upgrade, and its removal;
+# - access lists: what a second user can read and write, and that `mesh doctor` reports a readable key;
+# - PowerShell 5.1 and 7: join files and configs from `>` and from pipes, and the commands that `mesh` prints;
+# - ssh and scp of Windows and of Git, with the lines of `mesh ssh-config`.
 param([Parameter(Mandatory)] [string] $Dist)
 
 Set-StrictMode -Version 3

@@ -1,6 +1,30 @@
-//! An operator's week: random changes of access and random faults on three proxies. After each step, every principal
-//! tries every proxy. Either all agree with a model, or the status fails and names the proxy. When all is well, the
-//! status is ok.
+//! An operator's week: 16 random steps on three proxies, and then the repair of their faults.
+//!
+//! The steps add and remove users, passwords, sites and grants, change a site's `auth.sso`, and deny users and people
+//! with tickets. They also stop, kill, partition and restore proxies, make typos, and fill disks. With `proxy.follow`,
+//! they restore the source at another address, and with an odd seed add the third proxy later. Without it, the operator
+//! copies the files, and sometimes forgets a proxy.
+//!
+//! After each step, every principal tries every proxy, and a model decides:
+//!
+//! - A proxy that all changes have reached admits exactly those who should get in.
+//! - A proxy that a removal has reached enforces it, also while it starts and whatever its status is.
+//! - If any other proxy answers wrongly, the status of the mesh names it. If its connected peers are just as wrong, the
+//!   status may name the proxy that holds the change back.
+//! - When all faults are repaired, the status is ok.
+//!
+//! The model leaves out two cases that no status reports. One is a change that only stopped proxies have, unless one of
+//! them is the source. The other is a site that a proxy without `follow` has never had: see "Find proxies that missed a
+//! change" in `docs/operate/running.md`.
+//!
+//! ```sh
+//! tests/run week::                                  # 2 weeks with follow and 2 without
+//! MESH_SIM_SEED=1-500 tests/run weeks_              # 1,000 weeks, as at full depth
+//! MESH_TEST_DEPTH=full tests/run --system week::    # one of each with the real commands, in real time
+//! ```
+//!
+//! A week takes about 3 s of CPU time in the simulator, and up to ten minutes with the real commands. The same seed
+//! gives the same steps in both, and a failure prints them.
 //!
 //! | file | content |
 //! |---|---|
