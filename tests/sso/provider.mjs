@@ -1,5 +1,6 @@
 // npm's oidc-provider at https://id.example.com, with the public client `mesh`: provider.mjs CERT KEY REDIRECT_ADDRESS
 // Sites use the client `mesh-web` with the secret `web-secret`. $ISSUER and $LOGIN_URL replace the addresses.
+// The client `wiki` is that of application.py.
 // Its form accepts any password. Addresses and groups are only in userinfo, which is this provider's default.
 import fs from 'node:fs';
 import https from 'node:https';
@@ -19,6 +20,7 @@ const provider = new Provider(ISSUER, {
       grant_types: ['authorization_code', 'urn:ietf:params:oauth:grant-type:device_code'],
     },
     { client_id: 'mesh-web', client_secret: 'web-secret', redirect_uris: [`${LOGIN_URL}/.well-known/mesh/callback`] },
+    { client_id: 'wiki', client_secret: 'wiki-secret', redirect_uris: ['https://wiki.example.com/login/callback'] },
   ],
   features: { deviceFlow: { enabled: true } },
   claims: { email: ['email', 'email_verified'], profile: ['groups'] },
