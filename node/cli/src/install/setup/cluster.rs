@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use certs::{AUTHORITY_CERT_FILE, AUTHORITY_DAYS, AUTHORITY_KEY_FILE, Authority, Kind, Validity};
 use clap::Args;
 use mesh_config::snapshot::SavedSnapshot;
-use mesh_config::{ConfigFiles, DenyList, Lifetimes};
+use mesh_config::{ConfigFiles, DEFAULT_SIGNER, DenyList, Lifetimes};
 use mesh_io::message::shell_word;
 use mesh_proto::name::{Cluster, NodeName};
 use mesh_proto::target::IpProtocol;
@@ -114,6 +114,10 @@ fn plan_for(args: &ClusterArgs, host: &Host) -> Result<Plan, CliError> {
         };
         let content = of_node(&host.signer_files()[0]);
         add_signer(&mut plan, host, &issuer, listen.port(), content)?;
+        // The default principal is the first ingress, and there may be none.
+        let administrator = Some(format!("user:{user}"));
+        plan.checks
+            .push(Check::dial(DEFAULT_SIGNER, None, administrator));
         let join = issuer.issue(Kind::Proxy, name, Vec::new())?;
         let content = of_node(&host.join_file(name));
         plan.file(host.join_file(name), &join, content, host.state_owner);
@@ -317,7 +321,7 @@ fn add_signer(
     port: u16,
     content: Content,
 ) -> Result<(), CliError> {
-    let name: NodeName = "signer".parse().map_err(failed)?;
+    let name: NodeName = DEFAULT_SIGNER.parse().map_err(failed)?;
     // A host behind NAT may be unable to reach its own public address.
     let proxy = format!("127.0.0.1:{port}");
     let text = issuer.issue(Kind::Agent, &name, vec![proxy])?;
@@ -327,7 +331,6 @@ fn add_signer(
     plan.dirs.push((host.signer_dir.clone(), host.signer_owner));
     plan.file(join, &text, content, host.signer_owner);
     plan.file(deny, "", Content::DenyList, host.signer_owner);
-    plan.checks.push(Check::dial(name.as_str(), None, None));
     let readers = if host.uses_systemd() {
         "The proxy's account cannot read it, but root on this host controls the cluster."
     } else {
