@@ -21,6 +21,9 @@ jobs:
         with:
           persist-credentials: false
       - run: deploy/notes "$GITHUB_REF_NAME"
+      # install.sh and the Homebrew formula download from that address.
+      - name: Check that `repository` in Cargo.toml names this repository
+        run: grep --line-regexp --fixed-strings "repository = \"$GITHUB_SERVER_URL/$GITHUB_REPOSITORY\"" Cargo.toml
 
   checks:
     needs: version
@@ -54,7 +57,6 @@ jobs:
       - run: deploy/manual/build --api target/doc --ref "$GITHUB_REF_NAME" --base "$BASE_PATH"
         env:
           BASE_PATH: ${{ steps.pages.outputs.base_path }}
-          MESH_REPOSITORY_URL: ${{ github.server_url }}/${{ github.repository }}
       - uses: actions/upload-pages-artifact@v5
         with:
           path: target/manual

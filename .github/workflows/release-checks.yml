@@ -76,8 +76,6 @@ jobs:
       # The maintainer of the Debian packages.
       DEBFULLNAME: ${{ vars.DEBFULLNAME }}
       DEBEMAIL: ${{ vars.DEBEMAIL }}
-      # install.sh and the Homebrew formula download from the releases of this repository.
-      MESH_REPOSITORY_URL: ${{ github.server_url }}/${{ github.repository }}
     steps:
       - uses: actions/checkout@v5
         with:

@@ -1,11 +1,14 @@
-# deploy/release defines mesh_version, mesh_root with the files, and mesh_scripts with the scripts of the Debian package.
+# deploy/release defines mesh_version and mesh_license. mesh_root has the files of the Debian package, and mesh_scripts its scripts.
 Name: mesh
 Version: %{mesh_version}
 Release: 1
 Summary: Reverse tunnels over QUIC, to reach services behind NAT
 License: Apache-2.0
 AutoReqProv: no
+Requires(pre): /usr/bin/ln
 Requires(post): /usr/bin/systemd-sysusers, /usr/bin/cmp
+# For mesh-upgrade. Debian always has these programs.
+Requires: /usr/bin/cmp, /usr/bin/grep, /usr/bin/xargs
 Recommends: ca-certificates
 Suggests: nftables, passt
 
@@ -24,7 +27,9 @@ services through any proxy, by host name or at a forwarded TCP port.
 %install
 cp -a "%{mesh_root}/usr" "%{buildroot}"
 cd "%{buildroot}/usr/share"
-rm -r lintian
+# Debian's `copyright` refers to a licence text that only Debian has.
+rm -r lintian doc/mesh/copyright
+install -D -m 644 -t licenses/mesh "%{mesh_license}" doc/mesh/THIRD-PARTY-LICENSES.gz
 [ ! -d zsh/vendor-completions ] || mv zsh/vendor-completions zsh/site-functions
 
 %files
@@ -36,6 +41,7 @@ rm -r lintian
 /usr/share/bash-completion/completions/*
 /usr/share/doc/mesh
 /usr/share/fish/vendor_completions.d/*
+%license /usr/share/licenses/mesh
 /usr/share/man/man1/*
 /usr/share/mesh
 /usr/share/zsh/site-functions/*

@@ -116,6 +116,22 @@ class Manual(unittest.TestCase):
         tab.wait_for("document.querySelector(':target')?.innerText == 'An agent is offline'")
 
 
+class PackagedManual(unittest.TestCase):
+    def test_links_lead_to_the_package_or_the_repository(self) -> None:
+        package = Path(self.enterContext(TemporaryDirectory()))
+        build(package, "--markdown", package)
+        checked = set()
+        for page in package.rglob("*.md"):
+            for link in re.findall(r"""(?:\]\(|src(?:set)?=")([^)"#\s]+)""", page.read_text()):
+                if link.startswith(f"{REPOSITORY}/blob/v1/"):
+                    checked.add(ROOT / link.removeprefix(f"{REPOSITORY}/blob/v1/"))
+                elif "://" not in link:
+                    checked.add((page.parent / link).resolve())
+        self.assertEqual([file for file in checked if not file.exists()], [])
+        self.assertLessEqual({ROOT / "CONTRIBUTING.md", package.resolve() / "CHANGELOG.md"}, checked)
+        self.assertIn(f'git = "{REPOSITORY}.git"', (package / "docs/reference/library.md").read_text())
+
+
 class SmallManual(unittest.TestCase):
     def setUp(self) -> None:
         self.work = Path(self.enterContext(TemporaryDirectory()))

@@ -77,8 +77,8 @@ fn remedies_are_documented() -> Result {
 /// address of a node.
 #[test]
 fn alerts_link_to_the_runbook_and_name_their_node() -> Result {
-    let manual = "https://git.example.com/mesh/blob/main/";
-    ensure!(text("deploy/release")?.contains(manual));
+    let placeholder = "https://git.example.com/mesh";
+    ensure!(text("deploy/release")?.contains(&format!("\nplaceholder={placeholder}\n")));
     let alerts: Value = serde_saphyr::from_str(&text("deploy/prometheus/alerts.yml")?)?;
     for group in alerts["groups"].as_array().context("no groups")? {
         for rule in group["rules"].as_array().context("no rules")? {
@@ -86,7 +86,8 @@ fn alerts_link_to_the_runbook_and_name_their_node() -> Result {
                 continue;
             };
             let annotations = &rule["annotations"];
-            let url = format!("{manual}docs/ALERTS.md#{}", alert.to_lowercase());
+            let anchor = alert.to_lowercase();
+            let url = format!("{placeholder}/blob/main/docs/ALERTS.md#{anchor}");
             ensure!(annotations["runbook_url"] == url.as_str(), "{rule}");
             let summary = annotations["summary"].as_str().context("no summary")?;
             let has_name = summary.contains(".Labels.name") || summary.contains("$labels.agent");
