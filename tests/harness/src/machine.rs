@@ -37,6 +37,14 @@ impl Machine {
     /// # Errors
     /// If this user is not root, or if systemd is not installed or does not start.
     pub fn boot(home: &Path) -> Result<Self> {
+        Self::boot_from(Path::new("/"), home)
+    }
+
+    /// Boots a system that has the files of the directory `root`, and none of this host.
+    ///
+    /// # Errors
+    /// As for [`Self::boot`].
+    pub fn boot_from(root: &Path, home: &Path) -> Result<Self> {
         let dir = tempfile::Builder::new().prefix("mesh-machine-").tempdir()?;
         let group = dir
             .path()
@@ -51,7 +59,7 @@ impl Machine {
             .args(["--mount", "sh", "-c", BOOT, "outside"])
             .arg(dir.path())
             .arg(&group)
-            .arg(home);
+            .args([home, Path::new(""), root]);
         let mut init = Process::spawn(command)?;
         let started = Instant::now();
         let mut machine = loop {

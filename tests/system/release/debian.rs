@@ -1,10 +1,12 @@
 //! The Debian package: in a fresh root, and under a real systemd from installation to purge.
 
 use std::fs;
+use std::path::Path;
 use std::process::Command;
 
 use anyhow::ensure;
 use mesh_harness::Result;
+use mesh_harness::machine::Machine;
 use mesh_harness::programs::{find, must_finish};
 
 use crate::packages::systemd::checkout;
@@ -12,12 +14,8 @@ use crate::packages::{manual, upgrade};
 use crate::readme::first_real_use;
 use crate::release::dist;
 
-/// The root has Debian's essential packages, and what apt adds for the package's dependencies. `mesh` runs in it; ssh,
-/// curl and the web server are those of this host.
-#[cfg_attr(feature = "release", test)]
-fn package_in_a_fresh_root_runs_the_first_real_use() -> Result {
-    let dir = tempfile::Builder::new().prefix("mesh-debian-").tempdir()?;
-    let root = dir.path().join("root");
+/// Creates a root with Debian's essential packages, the package, `others`, and the dependencies of these.
+fn create_root(root: &Path, others: &[&str]) -> Result {
     // With these namespaces, no mount and no process remains if mmdebstrap fails.
     must_finish(
         Command::new(find("unshare")?)
@@ -27,9 +25,30 @@ fn package_in_a_fresh_root_runs_the_first_real_use() -> Result {
             .arg("--hook-dir=/usr/share/mmdebstrap/hooks/file-mirror-automount")
             .arg("--include")
             .arg(dist::package()?)
+            .args(others.iter().map(|name| format!("--include={name}")))
             .arg("bookworm")
-            .arg(&root),
+            .arg(root),
     )?;
+    Ok(())
+}
+
+/// The units and scripts call no program that such a host lacks, as it does `kill` and D-Bus.
+#[cfg_attr(feature = "release", test)]
+fn units_and_scripts_work_on_a_minimal_host() -> Result {
+    let dir = tempfile::Builder::new().prefix("mesh-debian-").tempdir()?;
+    let root = dir.path().join("root");
+    create_root(&root, &["systemd"])?;
+    fs::copy(dist::package()?, dir.path().join("mesh.deb"))?;
+    let machine = Machine::boot_from(&root, dir.path())?;
+    machine.must(include_str!("minimal_host.sh")).map(drop)
+}
+
+/// `mesh` runs in a minimal root; ssh, curl and the web server are those of this host.
+#[cfg_attr(feature = "release", test)]
+fn package_in_a_fresh_root_runs_the_first_real_use() -> Result {
+    let dir = tempfile::Builder::new().prefix("mesh-debian-").tempdir()?;
+    let root = dir.path().join("root");
+    create_root(&root, &[])?;
     ensure!(!root.join("usr/bin/node").exists(), "`node` hides Node.js");
     for file in [
         "etc/mesh",

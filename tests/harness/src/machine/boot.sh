@@ -1,6 +1,6 @@
 # Boots systemd in new namespaces, on an overlay of this host's files. $1 is a directory for mounts, $2 the name of a
 # new control group, and $3 the directory to mount at /root/mesh. The files in the optional directory $4 cover those
-# of the host.
+# of the host. The optional directory $5 is the root file system in place of the host's.
 set -eu
 case $0 in
 outside)
@@ -18,7 +18,7 @@ esac
 
 mount -t tmpfs tmpfs "$1"
 mkdir "$1/changed" "$1/work" "$1/root"
-mount -t overlay overlay -o "lowerdir=${4:+$4:}/,upperdir=$1/changed,workdir=$1/work" "$1/root"
+mount -t overlay overlay -o "lowerdir=${4:+$4:}${5:-/},upperdir=$1/changed,workdir=$1/work" "$1/root"
 mkdir -p "$1/root/root/mesh"
 mount --bind "$3" "$1/root/root/mesh"
 cd "$1/root"
