@@ -86,7 +86,8 @@ fn agents_upgrade_without_failed_requests() -> Result {
         "{upgraded}"
     );
     assert_installed(&machine, "new", old)?;
-    machine.must("mesh-upgrade --back")?;
+    // The exit code is that of the upgrade, even if the output cannot be written.
+    machine.must("mesh-upgrade --back >/dev/full")?;
     assert_installed(&machine, old, "new")?;
 
     // Binaries that do not start, reject the config, or exit at once.

@@ -23,7 +23,7 @@ mesh setup cluster 127.0.0.1 --cluster example.com
 process=$(systemctl show -P MainPID mesh@proxy-1)
 
 # This kernel has no SELinux, so its programs only record their arguments.
-for program in selinuxenabled semodule restorecon; do
+for program in selinuxenabled semodule restorecon chcon; do
     printf '#!/bin/sh\necho %s "$@" >>/var/log/selinux-calls\n' $program >/usr/sbin/$program
     chmod +x /usr/sbin/$program
 done
@@ -41,7 +41,7 @@ grep -v selinuxenabled /var/log/selinux-calls >calls
 diff calls - <<END
 semodule --install /usr/share/mesh/selinux/mesh.cil
 restorecon -R /usr/lib/mesh
-restorecon /usr/lib/mesh/node.next
+chcon --type bin_t /usr/lib/mesh/node.next
 semodule --remove mesh
 END
 fails inactive systemctl is-active mesh@proxy-1
