@@ -63,7 +63,7 @@ pub(crate) fn assert_installed(machine: &Machine, installed: &str, former: &str)
         "cmp {installed} /proc/$(systemctl show -P MainPID mesh@a1)/exe"
     ))?;
     let units = machine.must("systemctl list-units --all --type=service 'mesh*'")?;
-    let files = machine.must("ls /run/systemd/system /usr/lib/mesh")?;
+    let files = machine.must("ls /run /run/systemd/system /usr/lib/mesh")?;
     let left = units + &files;
     ensure!(
         !left.contains("mesh-upgrade") && !left.contains("node.next"),
@@ -154,6 +154,7 @@ fn a_waiting_stream_outlives_the_start_of_the_new_process() -> Result {
     machine.must("systemctl kill --signal KILL mesh@proxy-1 && systemctl stop mesh@proxy-1")?;
     machine.must("systemd-run mesh-upgrade $PWD/target/release/mesh")?;
     machine.until("systemctl is-active mesh-upgrade@a1")?;
+    machine.must("mesh-upgrade target/release/mesh 2>&1 | grep 'another upgrade is running'")?;
     machine.must("systemctl kill --signal STOP mesh-upgrade && systemctl start mesh@proxy-1")?;
     machine.until("systemctl status mesh-upgrade@a1 | grep 'Status: \"ready\"'")?;
     // The user asks for its stream several times.
