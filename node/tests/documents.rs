@@ -163,9 +163,10 @@ fn examples_have_every_key() {
     assert!(all.len() > 60, "{all:?}");
     let config = text("docs/reference/config.md");
     for key in &all {
-        let name = key.rsplit('.').next().unwrap();
+        // A row names the key without its section.
+        let name = key.splitn(3, '.').last().unwrap();
         assert!(
-            config.contains(&format!("`{name}")) || config.contains(&format!("{name} = ")),
+            config.contains(&format!("\n| `{name}`")),
             "docs/reference/config.md lacks {key}"
         );
     }
