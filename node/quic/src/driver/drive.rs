@@ -183,14 +183,14 @@ impl Driver {
     fn serve(&mut self, connection: &Arc<ConnectionInner>, packets: &mut Vec<u8>) {
         let now = self.shared.runtime.now();
         let mut state = connection.lock();
-        // On a path that reorders packets, received ones can wait for earlier ones. Handle those whose wait is over.
-        if state.release(now) {
-            after_packets(connection, &mut state);
-        }
         // quinn-proto has panicked earlier, for example on a received packet, and must not be used again.
         if state.is_broken {
             drop(state);
             return self.discard_broken(connection);
+        }
+        // On a path that reorders packets, received ones can wait for earlier ones. Handle those whose wait is over.
+        if state.release(now) {
+            after_packets(connection, &mut state);
         }
 
         if state.proto.is_closed() {
@@ -361,7 +361,7 @@ impl Driver {
 
 /// Returns the result of `work`, or `None` if it panics. The caller must then mark the connection that `work` used as
 /// broken, so that it is discarded.
-pub(super) fn catch_panic<T>(work: impl FnOnce() -> T) -> Option<T> {
+fn catch_panic<T>(work: impl FnOnce() -> T) -> Option<T> {
     // Unwinding is safe, because the state that a panic leaves inconsistent is discarded with its connection.
     catch_unwind(AssertUnwindSafe(work)).ok()
 }

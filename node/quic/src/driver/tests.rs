@@ -455,6 +455,38 @@ async fn panic_ends_only_its_connection() {
     assert!(is_open, "the endpoint is still open");
 }
 
+/// Panics in the task that wakes it.
+struct PanickingWaker;
+
+impl Wake for PanickingWaker {
+    fn wake(self: Arc<Self>) {
+        panic!("a fault in the handling of an event");
+    }
+}
+
+#[tokio::test]
+async fn panic_after_a_received_packet_ends_only_its_connection() {
+    let pair = pair().await;
+    let (mut send, mut recv) = pair.proxy.open_bi().await.expect("allowed");
+    send.write_all(b"a").await.expect("writes");
+    let (mut answer, _request) = pair.agent.accept_bi().await.expect("a stream");
+    let waker = Arc::new(PanickingWaker).into();
+    let mut cx = Context::from_waker(&waker);
+    let mut read = [0; 9];
+    let mut buffer = ReadBuf::new(&mut read);
+    assert!(recv.poll_read_buf(&mut cx, &mut buffer).is_pending());
+
+    answer.write_all(b"b").await.expect("writes");
+    let closed = timeout(PATIENCE, pair.proxy.closed()).await.expect("woken");
+    assert!(
+        matches!(&closed, ConnectionError::TransportError(error)
+            if error.reason == "panic in the QUIC implementation"),
+        "{closed}"
+    );
+    let accepted = timeout(Duration::ZERO, pair.proxy_endpoint.accept()).await;
+    assert!(accepted.is_err(), "the endpoint is still open");
+}
+
 #[tokio::test]
 async fn datagrams_arrive() {
     let pair = pair().await;

@@ -9,7 +9,6 @@ use std::time::Instant;
 use quinn_proto::ConnectionEvent;
 
 use super::State;
-use crate::driver::drive::catch_panic;
 use crate::driver::order::Arrival;
 use crate::session::Head;
 
@@ -43,14 +42,9 @@ impl State {
         has_released
     }
 
-    /// Passes one packet to quinn-proto. A panic there marks the connection as broken, and the endpoint's task discards
-    /// it in its next turn.
+    /// Passes one packet to quinn-proto.
     fn handle_packet(&mut self, packet: ConnectionEvent, arrival: Arrival) {
-        if self.is_broken {
-            return;
-        }
-
-        self.is_broken = catch_panic(|| self.proto.handle_event(packet)).is_none();
+        self.proto.handle_event(packet);
 
         // The sequencer learns from the numbers which packets are late. There is a number only if the packet was
         // authentic and not part of the handshake, so forged packets cannot mislead it.

@@ -20,7 +20,7 @@ use bytes::BytesMut;
 use quinn::udp::RecvMeta;
 use quinn_proto::{DatagramEvent, EcnCodepoint};
 
-use super::{Driver, after_packets};
+use super::{Driver, after_packets, catch_panic};
 use crate::driver::PATH_REPLACED;
 use crate::driver::connection::{ConnectionInner, State};
 use crate::driver::transmit::respond;
@@ -185,7 +185,7 @@ impl Driver {
                             });
                         }
                         if let Some((.., state)) = &mut current {
-                            state.receive(now, head, event);
+                            unless_broken(state, |state| state.receive(now, head, event));
                         }
                     }
                     Some(DatagramEvent::NewConnection(incoming)) => {
@@ -244,6 +244,14 @@ fn is_answerable(meta: &RecvMeta) -> bool {
 /// Wakes the tasks of the connection that has received the last packets, if there is one, and unlocks it.
 fn finish_events(served: Option<(usize, &ConnectionInner, MutexGuard<'_, State>)>) {
     if let Some((_, connection, mut state)) = served {
-        after_packets(connection, &mut state);
+        unless_broken(&mut state, |state| after_packets(connection, state));
+    }
+}
+
+/// Runs `work` on a connection that is not broken. A panic in `work` marks the connection as broken. The next turn then
+/// discards it, because each connection that receives a packet is queued.
+fn unless_broken(state: &mut State, work: impl FnOnce(&mut State)) {
+    if !state.is_broken {
+        state.is_broken = catch_panic(|| work(state)).is_none();
     }
 }
