@@ -241,6 +241,17 @@ fn pages_of_other_origins_cannot_use_a_ticket(company: &Company) -> Result {
         )?;
         assert_eq!(reply.status, status, "{method} {fields:?} {source}");
     }
+
+    // With the form of another domain, a browser sends no cookie.
+    let url = company.url("wiki", "/");
+    for (mut visitor, source, status) in [
+        (alice, same_site, 403),
+        (company.visitor(), "Sec-Fetch-Site: cross-site", 401),
+    ] {
+        visitor
+            .send("POST", &url, &[&NAVIGATION[..], &[source]].concat())?
+            .expect_page(status, &["This request came from another site"]);
+    }
     Ok(())
 }
 

@@ -33,6 +33,12 @@ const BUILT_IN_POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; im
 /// placeholders would not be safe in a script.
 const FILE_POLICY: &str = "script-src 'none'; object-src 'none'; base-uri 'none'";
 
+/// The title and the message for a request that a page of another site has caused. Both hold with and without a login.
+pub(super) const CROSS_SITE_WORDING: (&str, &str) = (
+    "This request came from another site",
+    "A login is not accepted from a page of another site. Open this site in a browser tab of its own.",
+);
+
 /// A page of a login at a site. It is always built in, because the operator's page has no place for its link.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct LoginPage {
@@ -123,7 +129,7 @@ impl PageRequest {
     }
 }
 
-/// Returns the title and the message for visitors. They depend only on the head of the response.
+/// Returns the title and the message for visitors. They reveal nothing about the agent or the target.
 fn wording(error: &ErrorResponse) -> (&'static str, &'static str) {
     const UNAVAILABLE: &str = "This site is unavailable";
     match (error.status.as_u16(), error.reason) {
@@ -135,6 +141,7 @@ fn wording(error: &ErrorResponse) -> (&'static str, &'static str) {
             "This address needs an access token",
             "It is meant for programs, and has no login for browsers. Ask its owner how to connect.",
         ),
+        (403, _) if error.is_cross_site => CROSS_SITE_WORDING,
         (403, _) => (
             "You do not have access",
             "If you think that you should, ask the owner of the site.",

@@ -40,6 +40,8 @@ pub(super) struct ErrorResponse {
     bare_cause: Option<&'static str>,
     /// What a browser shows in place of the page for the status.
     pub(super) page: Option<Box<LoginPage>>,
+    /// The request is refused because a page of another site has caused it, which its status does not show.
+    pub(super) is_cross_site: bool,
 }
 
 impl ErrorResponse {
@@ -62,6 +64,7 @@ impl ErrorResponse {
             secret: None,
             bare_cause: None,
             page: None,
+            is_cross_site: false,
         }
     }
 

@@ -90,7 +90,7 @@ impl SiteLogin<'_> {
     /// Begins a login if that can help, and otherwise explains the refusal.
     fn refuse(&self, refusal: &TicketRefusal) -> ErrorResponse {
         match refusal {
-            TicketRefusal::CrossSite => return cross_site(),
+            TicketRefusal::CrossSite => return responses::cross_site(),
             TicketRefusal::Missing => {}
             TicketRefusal::Invalid(why) => self.access.set_error(why.clone()),
             TicketRefusal::NotAllowed(visitor) => {
@@ -117,6 +117,8 @@ impl SiteLogin<'_> {
             response
         } else if is_navigation {
             responses::not_completed(Some(start(false)))
+        } else if self.is_cross_site() {
+            responses::cross_site_without_ticket(start(false))
         } else {
             responses::login_needed(start(false))
         }
@@ -127,7 +129,7 @@ impl SiteLogin<'_> {
         let query = StepQuery::of(self.request);
         Some(match self.request.uri().path() {
             TICKET_PATH => self.receive_ticket(query),
-            START_PATH | LOGOUT_PATH if self.is_cross_site() => cross_site(),
+            START_PATH | LOGOUT_PATH if self.is_cross_site() => responses::cross_site(),
             START_PATH => self.start(&query.path, query.switch, 0),
             LOGOUT_PATH => self.log_out(),
             _ => return None,
@@ -260,13 +262,6 @@ impl SiteLogin<'_> {
     fn context(&self) -> &IngressContext {
         &self.access.ingress.context
     }
-}
-
-fn cross_site() -> ErrorResponse {
-    ErrorResponse::new(
-        Reason::NotAllowed,
-        "a login is not accepted from a page of another site",
-    )
 }
 
 fn stored_ticket(headers: &HeaderMap) -> Option<Cow<'_, [u8]>> {

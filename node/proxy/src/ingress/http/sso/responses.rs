@@ -6,7 +6,7 @@ use mesh_io::http::web;
 use mesh_proto::refusal::Reason;
 
 use crate::access_log::logins::Secret;
-use crate::ingress::http::page::LoginPage;
+use crate::ingress::http::page::{CROSS_SITE_WORDING, LoginPage};
 use crate::ingress::http::respond::ErrorResponse;
 
 const TRY_AGAIN: &str = "Try again";
@@ -45,9 +45,30 @@ pub(super) fn redirect(url: String) -> ErrorResponse {
 /// For a request that cannot follow a login.
 pub(super) fn login_needed(start: String) -> ErrorResponse {
     let message = "You are not logged in, or your login has expired. Open the site in a browser tab of its own.";
+    unauthorized("This site needs a login", message, start)
+}
+
+/// For a request from a page of another site that has no valid ticket. The person may be logged in all the same, because
+/// a browser sends no cookie with such a request unless both sites are in one domain.
+pub(super) fn cross_site_without_ticket(start: String) -> ErrorResponse {
+    let (title, message) = CROSS_SITE_WORDING;
+    unauthorized(title, message, start)
+}
+
+/// For a request from a page of another site that has a valid ticket, or that would begin or end a login.
+pub(super) fn cross_site() -> ErrorResponse {
+    let mut response = ErrorResponse::new(
+        Reason::NotAllowed,
+        "a login is not accepted from a page of another site",
+    );
+    response.is_cross_site = true;
+    response
+}
+
+fn unauthorized(title: &'static str, message: &str, start: String) -> ErrorResponse {
     let mut response = page(
         StatusCode::UNAUTHORIZED,
-        "This site needs a login",
+        title,
         message,
         Some(("Log in", start)),
     );
