@@ -438,8 +438,8 @@ fn handle_event(
             driver.directory.forget_routes(&name);
             true
         }
-        Event::Head { name, .. } => {
-            driver.directory.agent_routes.announced(&name);
+        Event::Head { .. } => {
+            driver.directory.agent_routes.announcements.notify();
             false
         }
         Event::Superseded { epoch } => {

@@ -203,12 +203,6 @@ impl RouteTable {
         self.copies_mut().forget(owner);
     }
 
-    /// Handles an announcement of a peer's routes in gossip. It wakes all tasks that watch [`Self::announcements`],
-    /// whichever peer it concerns.
-    pub(crate) fn announced(&self, _owner: &NodeName) {
-        self.announcements.notify();
-    }
-
     /// Whether the copy of a peer's routes is behind `head`, which gossip has announced for them.
     pub(crate) fn is_behind(&self, owner: &NodeName, head: RoutesHead) -> bool {
         let copies = self.copies();
