@@ -7,17 +7,15 @@
 //! Starts three proxies and an agent as real processes on loopback, with the default timers. Prints the result as
 //! Markdown and as JSON, and exits with 1 if the agent used more than 0.1 % of a core.
 
-use std::fs;
 use std::net::UdpSocket;
 use std::path::Path;
-use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::bail;
 
-use crate::process::{self, Process, used};
-use crate::subjects;
+use crate::process::{Process, used};
+use crate::subjects::node::{certs, node_command};
 
 /// The maximum CPU time of the agent, as a part of one core.
 const SHARE_MAX: f64 = 0.001;
@@ -30,30 +28,8 @@ const SETTLE: Duration = Duration::from_secs(10);
 
 const PROXIES: usize = 3;
 
-/// Runs `mesh certs` in `dir`.
-pub(crate) fn certs(dir: &Path, args: &[&str]) -> anyhow::Result<()> {
-    let mut command = Command::new(subjects::node::binary()?);
-    process::run(
-        command
-            .arg("certs")
-            .args(args)
-            .args(["--dir", "."])
-            .current_dir(dir),
-    )
-}
-
 fn start(dir: &Path, name: &str, config: &str) -> anyhow::Result<Process> {
     Process::start(node_command(dir, name, config)?, dir, name)
-}
-
-/// Writes the config of a node with its section `[tls]`, and returns the command that runs it in `dir`.
-pub(crate) fn node_command(dir: &Path, name: &str, config: &str) -> anyhow::Result<Command> {
-    let file = format!("{name}.toml");
-    let tls = format!("[tls]\nca = \"ca.pem\"\ncert = \"{name}.pem\"\nkey = \"{name}.key\"\n");
-    fs::write(dir.join(&file), format!("{config}{tls}"))?;
-    let mut command = Command::new(subjects::node::binary()?);
-    command.args(["--config", &file]);
-    Ok(command)
 }
 
 /// Returns whether the agent stayed within the limit.

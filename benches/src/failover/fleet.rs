@@ -12,9 +12,8 @@ use nix::sys::signal::Signal;
 use tempfile::TempDir;
 
 use super::Case;
-use crate::cpu_when_idle::{certs, node_command};
 use crate::process::{Process, find, run};
-use crate::subjects::node::binary;
+use crate::subjects::node::{binary, certs, node_command};
 
 /// The address of `mesh forward`, for TCP and UDP. All fixed ports are below the ephemeral range.
 pub(super) const FORWARD: SocketAddr = local(1600);

@@ -16,9 +16,9 @@ use tempfile::TempDir;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use crate::cpu_when_idle::{certs, node_command};
 use crate::process::Process;
 use crate::subjects::agents::{agent_name, issue};
+use crate::subjects::node::{certs, node_command};
 
 pub(super) const PROXIES: usize = 3;
 

@@ -11,10 +11,10 @@ use std::time::Duration;
 
 use super::CurveData;
 use crate::loads::bulk::{Bulk, Direction};
-use crate::process::{CpuMeter, Process, run};
+use crate::process::{CpuMeter, Process};
 use crate::service::Service;
 use crate::subjects::agents::Fleet;
-use crate::subjects::node::binary;
+use crate::subjects::node::{binary, certs};
 
 const SHARDS: [u32; 3] = [1, 2, 4];
 const AGENTS: usize = 16;
@@ -66,9 +66,7 @@ pub(super) async fn measure(service: &Service) -> anyhow::Result<CurveData> {
 
 async fn start_agent(fleet: &Fleet, name: &str, target: SocketAddr) -> anyhow::Result<Process> {
     let (dir, proxy) = (fleet.dir(), fleet.quic());
-    run(Command::new(binary()?)
-        .args(["certs", "issue", "agent", name, "--dir", "."])
-        .current_dir(dir))?;
+    certs(dir, &["issue", "agent", name])?;
     let file = dir.join(format!("{name}.toml"));
     let tls = format!("[tls]\nca = 'ca.pem'\ncert = '{name}.pem'\nkey = '{name}.key'");
     fs::write(

@@ -1,13 +1,12 @@
 //! `mesh forward` in front of a proxy and an agent. It has three processes, so it is not a [`Subject`](super::Subject).
 
 use std::net::SocketAddr;
-use std::process::Command;
 
 use anyhow::Context as _;
 
-use super::node::{Node, binary};
+use super::node::{Node, binary, certs};
 use super::{Place, Running, START_PATIENCE, echo};
-use crate::process::{Process, run};
+use crate::process::Process;
 
 /// A running `mesh forward` beside its proxy, which forwards to the service.
 #[derive(Debug)]
@@ -25,9 +24,7 @@ impl Forward {
         let node = Node::new(&[]).shards(1).quic_port(proxy.port());
         let nodes = Running::start(&node, place).await?;
         let (binary, dir) = (binary()?, nodes.dir.path());
-        run(Command::new(&binary)
-            .args(["certs", "issue", "user", "alice", "--dir", "."])
-            .current_dir(dir))?;
+        certs(dir, &["issue", "user", "alice"])?;
         let entry = SocketAddr::new(place.entry, place.port()?);
         let mut command = place.near_command(&binary);
         command

@@ -241,15 +241,26 @@ pub(crate) const AGENT_TLS: &str = "[tls]\nca = \"ca.pem\"\ncert = \"a1.pem\"\nk
 
 /// Creates an authority, and certificates of a proxy `proxy-1` and an agent `a1`.
 pub(crate) fn certificates(dir: &Path) -> anyhow::Result<()> {
-    let binary = binary()?;
-    let certs = |args: &[&str]| {
-        let mut command = Command::new(&binary);
-        command.arg("certs").args(args).args(["--dir", "."]);
-        run(command.current_dir(dir))
-    };
-    certs(&["init", "--cluster", "bench.example.com"])?;
-    certs(&["issue", "proxy", "proxy-1"])?;
-    certs(&["issue", "agent", "a1"])
+    certs(dir, &["init", "--cluster", "bench.example.com"])?;
+    certs(dir, &["issue", "proxy", "proxy-1"])?;
+    certs(dir, &["issue", "agent", "a1"])
+}
+
+/// Runs `mesh certs` in `dir`.
+pub(crate) fn certs(dir: &Path, args: &[&str]) -> anyhow::Result<()> {
+    let mut command = Command::new(binary()?);
+    command.arg("certs").args(args).args(["--dir", "."]);
+    run(command.current_dir(dir))
+}
+
+/// Writes the config of a node with its section `[tls]`, and returns the command that runs it in `dir`.
+pub(crate) fn node_command(dir: &Path, name: &str, config: &str) -> anyhow::Result<Command> {
+    let file = format!("{name}.toml");
+    let tls = format!("[tls]\nca = \"ca.pem\"\ncert = \"{name}.pem\"\nkey = \"{name}.key\"\n");
+    fs::write(dir.join(&file), format!("{config}{tls}"))?;
+    let mut command = Command::new(binary()?);
+    command.args(["--config", &file]);
+    Ok(command)
 }
 
 /// Selects the binary to measure.
