@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use certs::Kind;
-use mesh_harness::fleet::Bystander;
+use mesh_harness::fleet::{Bystander, Node, proxy_config};
+use mesh_harness::pki::Pki;
 use mesh_harness::{Result, logs, probe, quic};
 use mesh_proto::close::{CloseCode, ResetCode};
 use mesh_proto::refusal::Reason;
@@ -374,5 +375,35 @@ pub(crate) async fn users(bystander: &Bystander) -> Result {
         raw.connection.close_reason()
     );
     raw.connection.close(CloseCode::Done.code().into(), b"");
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_failed_hello_keeps_the_last_disconnect() -> Result {
+    let pki = Pki::new("test.example.com")?;
+    let proxy = Node::proxy(proxy_config(&pki, "proxy-1")?).await?;
+    let credentials = pki.issue(Kind::Agent, "a1")?;
+    let agent = quic::agent(proxy.quic_addr()?, &credentials).await?;
+    agent
+        .raw
+        .connection
+        .close(CloseCode::Left.code().into(), b"");
+    proxy.agent_connections(0).await?;
+
+    // The proxy registers this connection, and then fails to send its answer.
+    let raw = quic::connect(proxy.quic_addr()?, &credentials, ALPN_AGENT).await?;
+    let (mut send, mut recv) = raw.connection.open_bi().await?;
+    recv.stop(0u32.into())?;
+    send.write_all(&[encoded(&control())?, encoded(&hello())?].concat())
+        .await?;
+    closed(&raw.connection).await?;
+
+    let dialer = proxy.as_proxy()?.dialer("a1")?;
+    let error = dialer
+        .dial("service:echo")
+        .await
+        .err()
+        .context("no error")?;
+    ensure!(error.to_string().contains("last seen at"), "{error}");
     Ok(())
 }

@@ -119,6 +119,9 @@ impl AgentServer {
             }
         };
 
+        // Not at the registration: a hello that fails afterwards records no disconnect in place of the removed one.
+        self.directory.absent.connected(&agent);
+
         let connection = registration.connection.clone();
         match (&proxy, agent.node()) {
             (Some(proxy), _) => {

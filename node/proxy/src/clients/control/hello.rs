@@ -91,7 +91,6 @@ impl AgentServer {
             .check_connection(quic)
             .map_err(HelloError::Denied)?;
 
-        self.directory.absent.connected(agent);
         // Dials go to the newest connection first, so this one changes their result.
         self.directory.changes.notify(agent);
         // If a share has a second connection, the older one may be that of a killed process.
