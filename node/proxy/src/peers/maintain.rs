@@ -31,7 +31,7 @@ use mesh_proto::wire::{MemberState, Profile};
 use rand::Rng as _;
 use rand::rngs::StdRng;
 use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
+use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::Peers;
 use super::dial::{DialEndpoints, DialledPeer, list};
@@ -90,17 +90,18 @@ impl Peers {
 
         let mut changes = self.membership.changes();
 
-        // The members that have a task. Each has one for as long as the mesh knows it.
-        let mut maintained = BTreeSet::new();
+        let mut maintained = MaintainedMembers::default();
         loop {
             changes.mark_unchanged();
             let members = self.membership.members();
-            maintained.retain(|name| members.iter().any(|known| known.profile.name == *name));
-            for known in members {
-                let name = known.profile.name.clone();
-                if maintained.insert(name.clone()) {
-                    tasks.spawn(self.clone().maintain_member(endpoints.clone(), name));
-                }
+            let names = members.iter().map(|known| &known.profile.name);
+            for (name, running) in maintained.add_missing(names) {
+                let peers = self.clone();
+                let endpoints = endpoints.clone();
+                tasks.spawn(async move {
+                    peers.maintain_member(endpoints, name).await;
+                    drop(running);
+                });
             }
             tokio::select! {
                 biased;
@@ -458,6 +459,32 @@ impl Peers {
     }
 }
 
+/// The members that have a running task.
+///
+/// An entry ends with its task, and not when the mesh forgets the member. The member may return before the task has
+/// noticed its absence, or just after that, and must have exactly one task in both cases.
+#[derive(Default)]
+struct MaintainedMembers(BTreeMap<NodeName, CancellationToken>);
+
+impl MaintainedMembers {
+    /// Returns the `members` without a running task, each with the guard that its new task must hold.
+    fn add_missing<'a>(
+        &mut self,
+        members: impl IntoIterator<Item = &'a NodeName>,
+    ) -> Vec<(NodeName, DropGuard)> {
+        self.0.retain(|_, ended| !ended.is_cancelled());
+        let mut missing = Vec::new();
+        for name in members {
+            if !self.0.contains_key(name) {
+                let ended = CancellationToken::new();
+                self.0.insert(name.clone(), ended.clone());
+                missing.push((name.clone(), ended.drop_guard()));
+            }
+        }
+        missing
+    }
+}
+
 /// The retries of one member or seed. Computes waits with exponential backoff and full jitter, and logs each new
 /// failure once.
 ///
@@ -547,4 +574,25 @@ enum SeedResult {
     New,
     /// The address leads only to this proxy, or to proxies that are already connected.
     Known,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_member_that_returns_has_one_task() {
+        let name: NodeName = "p2".parse().unwrap();
+        let mut maintained = MaintainedMembers::default();
+        let running = maintained.add_missing([&name]);
+        assert_eq!(running.len(), 1);
+
+        // The member is forgotten and returns while its task sleeps.
+        assert!(maintained.add_missing([]).is_empty());
+        assert!(maintained.add_missing([&name]).is_empty());
+
+        // Only the task notices the next absence, and ends.
+        drop(running);
+        assert_eq!(maintained.add_missing([&name]).len(), 1);
+    }
 }
