@@ -112,6 +112,27 @@ fn ghost_route_ends() -> Result {
     })
 }
 
+/// A dial that queries the peer takes a round trip, and one that uses the cached result takes no time.
+#[test]
+fn an_interrupted_query_is_not_cached() -> Result {
+    run("an_interrupted_query_is_not_cached", async |world| {
+        world.net().set_default_link(Link::latency(50 * MS));
+        let proxies = mesh(world, 2).await?;
+        // Until the proxies have joined, because dials wait for that.
+        world.run_for(10 * SECOND).await;
+        let dialer = world.proxy(proxies[0])?.dialer("unknown")?;
+        let hasty = dialer.clone().deadline(10 * MS);
+        ensure!(hasty.dial("service:echo").await.is_err());
+        for expects_query in [true, false] {
+            let started = world.elapsed();
+            ensure!(dialer.dial("service:echo").await.is_err());
+            let took = world.elapsed() - started;
+            ensure!((took >= 50 * MS) == expects_query, "{took:?}");
+        }
+        Ok(())
+    })
+}
+
 #[test]
 fn removed_peer_is_gone() -> Result {
     run("removed_peer_is_gone", async |world| {

@@ -132,7 +132,8 @@ impl Router {
             Some(Some(_)) | None => {}
         }
 
-        let until = until.min(Instant::now() + FIND_DEADLINE);
+        let limit = Instant::now() + FIND_DEADLINE;
+        let until = until.min(limit);
         // A query that got no permit is not cached as a failure: a flood of queries must not hide an agent.
         let running = tokio::time::timeout_at(until, self.lookups.running.acquire());
         let Ok(Ok(_running)) = running.await else {
@@ -157,7 +158,12 @@ impl Router {
             }
             None
         };
-        let found = tokio::time::timeout_at(until, query).await.ok().flatten();
+        let found = match tokio::time::timeout_at(until, query).await {
+            Ok(found) => found,
+            // Only this dial has run out of time. A cached failure would hide the agent from dials that have more.
+            Err(_) if until < limit => return None,
+            Err(_) => None,
+        };
 
         let peer = found.as_ref().map(|link| link.name.clone());
         self.lookups.record(agent, peer);
