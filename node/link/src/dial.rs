@@ -42,6 +42,9 @@ use crate::quic::open::{OpenError, open_stream};
 use crate::quic::stall::StallBudget;
 use crate::quic::{RecvStream, StreamError, TunnelRecv, TunnelSend, TunnelStream};
 
+/// The limit for a deadline that an application sets, because adding [`Duration::MAX`] to an instant would overflow.
+pub const DIALER_DEADLINE_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
+
 /// What a dial requests about resumption, and the answer if the dial has succeeded.
 ///
 /// A *resumable* stream survives the loss of its connection. Its first dial makes an *offer*, and an agent that accepts

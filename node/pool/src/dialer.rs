@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mesh_io::clock::whole_ms;
-use mesh_link::dial::{DialFailure, EarlyBytes, PendingDial};
+use mesh_link::dial::{DIALER_DEADLINE_MAX, DialFailure, EarlyBytes, PendingDial};
 use mesh_link::quic::TunnelStream;
 use mesh_proto::name::AgentRef;
 use mesh_proto::principal::Principal;
@@ -78,10 +78,10 @@ impl Dialer {
         }
     }
 
-    /// Sets the deadline for all attempts of a dial together. The default is 10 s.
+    /// Sets the deadline for all attempts of a dial together. The default is 10 s, and the maximum is a year.
     #[must_use]
     pub fn deadline(mut self, deadline: Duration) -> Self {
-        self.deadline = deadline;
+        self.deadline = deadline.min(DIALER_DEADLINE_MAX);
         self
     }
 

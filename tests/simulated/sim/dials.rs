@@ -108,6 +108,18 @@ fn dials_use_the_nearest_proxy() -> Result {
     })
 }
 
+#[test]
+fn dialers_accept_the_longest_deadline() -> Result {
+    run("dialers_accept_the_longest_deadline", async |world| {
+        let fleet = start(world, 1).await?;
+        let of_agent = dialer_of(world, &fleet)?.deadline(Duration::MAX);
+        echoes(of_agent.dial("service:echo").await?, b"x").await?;
+        let proxy = world.proxy(fleet.proxies[0])?;
+        let of_proxy = proxy.dialer("a-2")?.deadline(Duration::MAX);
+        echoes(of_proxy.dial("service:echo").await?, b"x").await
+    })
+}
+
 /// A silent proxy costs a second. After that, the dialer tries the next proxy first.
 #[test]
 fn a_silent_proxy_costs_a_second() -> Result {

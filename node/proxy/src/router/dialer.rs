@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use mesh_link::dial::DIALER_DEADLINE_MAX;
 use mesh_link::renewal;
 use mesh_proto::name::AgentRef;
 use mesh_proto::principal::Principal;
@@ -56,10 +57,10 @@ impl Dialer {
         self
     }
 
-    /// Dials with this deadline instead of the proxy's `dial_deadline`.
+    /// Dials with this deadline instead of the proxy's `dial_deadline`. The maximum is a year.
     #[must_use]
     pub fn deadline(mut self, deadline: Duration) -> Self {
-        self.deadline = deadline;
+        self.deadline = deadline.min(DIALER_DEADLINE_MAX);
         self
     }
 
