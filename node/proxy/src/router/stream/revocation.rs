@@ -166,7 +166,8 @@ impl Router {
     /// checks it, because only it knows whether the site or port has moved. The check is not skipped if the principal
     /// has lost the right to dial altogether.
     ///
-    /// `Ingress` is the principal of an anonymous client of an ingress, and `Token` that of one with a token.
+    /// `Ingress` is the principal of a client of an ingress who is anonymous or has logged in by single sign-on, and
+    /// `Token` that of one with a token.
     fn is_left_to_peer(&self, request: &DialRequest) -> bool {
         matches!(
             (&request.entry, &request.principal),
