@@ -99,7 +99,7 @@ impl Peers {
                 let peers = self.clone();
                 let endpoints = endpoints.clone();
                 tasks.spawn(async move {
-                    peers.maintain_member(endpoints, name).await;
+                    Box::pin(peers.maintain_member(endpoints, name)).await;
                     drop(running);
                 });
             }
