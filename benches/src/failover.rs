@@ -17,9 +17,10 @@ use tokio::net::{TcpStream, UdpSocket};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, interval, sleep, sleep_until, timeout_at};
 
-use self::fleet::{FORWARD, Fleet, ProxyAddresses, Targets};
+use self::fleet::{FORWARD, Fleet, Targets};
 use crate::machine::Machine;
 use crate::service::Service;
+use crate::subjects::cluster::ProxyAddresses;
 
 /// The interval between two requests of a kind, and between two messages of a stream or a flow.
 const PACE: Duration = Duration::from_millis(200);

@@ -13,10 +13,11 @@ use clap::{Args, ValueEnum};
 use comfy_table::{Table, presets};
 use tokio::time::{Instant, sleep};
 
-use self::deployment::{Deployment, PROXIES};
+use self::deployment::Deployment;
 use self::visitors::{Visitors, Visits};
 use crate::machine::Machine;
 use crate::process::{CpuMeter, cpu_of, own_bytes, peak_resident_bytes, resident_bytes};
+use crate::subjects::cluster::PROXIES;
 
 /// The time after which a fleet that has just connected is idle.
 const SETTLE: Duration = Duration::from_secs(20);

@@ -3,6 +3,7 @@
 //! To measure another tunnel, implement [`Subject`] in a file here, and add its name to `compare/peers.rs`.
 
 pub(crate) mod agents;
+pub(crate) mod cluster;
 pub(crate) mod forward;
 pub(crate) mod fronts;
 pub(crate) mod frp;

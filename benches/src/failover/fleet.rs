@@ -1,6 +1,6 @@
 //! Three proxies, agents behind a NAT, `mesh forward`, and their faults.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;
 use std::time::Duration;
@@ -13,12 +13,14 @@ use tempfile::TempDir;
 
 use super::Case;
 use crate::process::{Process, find, run};
+use crate::subjects::cluster::{
+    PROXIES, ProxyAddresses, addresses, create_cluster, local, proxy_name, quic_addresses,
+    start_proxy,
+};
 use crate::subjects::node::{binary, certs, node_command};
 
 /// The address of `mesh forward`, for TCP and UDP. All fixed ports are below the ephemeral range.
 pub(super) const FORWARD: SocketAddr = local(1600);
-
-const PROXIES: usize = 3;
 
 /// The group id of the agents' processes, by which the NAT recognizes their packets.
 const AGENT_GROUP: u32 = 4242;
@@ -32,15 +34,6 @@ const SETTLE: Duration = Duration::from_secs(2);
 /// The services behind the agents.
 #[derive(Debug)]
 pub(super) struct Targets {
-    pub(super) http: SocketAddr,
-    pub(super) tcp: SocketAddr,
-    pub(super) udp: SocketAddr,
-}
-
-#[derive(Debug, Clone, Copy)]
-pub(super) struct ProxyAddresses {
-    quic: SocketAddr,
-    admin: SocketAddr,
     pub(super) http: SocketAddr,
     pub(super) tcp: SocketAddr,
     pub(super) udp: SocketAddr,
@@ -70,29 +63,20 @@ impl Fleet {
         set_nat("2000-9000")?;
         let temporary = tempfile::tempdir()?;
         let dir = temporary.path();
-        certs(dir, &["init", "--cluster", "failover.example.com"])?;
-        let peers: Vec<String> = (0..PROXIES)
-            .map(|index| addresses(index).quic.to_string())
-            .collect();
+        create_cluster(dir, "failover.example.com")?;
+        let peers = quic_addresses();
         let mut proxies = Vec::new();
         for index in 0..PROXIES {
-            let (name, at) = (format!("proxy-{index}"), addresses(index));
-            certs(dir, &["issue", "proxy", &name])?;
+            let at = addresses(index);
             let config = format!(
-                "role = \"proxy\"\n[quic]\nlisten = \"{}\"\n[admin]\nlisten = \"{}\"\n\
-                 [proxy]\nstate_dir = \"{name}.state\"\npeers = {peers:?}\n\
-                 agent_connection_count = {count}\nagent_rebalance = false\n\
+                "agent_connection_count = {count}\nagent_rebalance = false\n\
                  [[site]]\nname = \"*\"\nagent = \"{route}\"\ntarget = \"{http}\"\n\
                  [[ingress]]\nkind = \"sites\"\nlisten = \"{}\"\nopen = true\n\
                  [[ingress]]\nkind = \"tcp\"\nlisten = \"{}\"\nagent = \"{route}\"\ntarget = \"{tcp}\"\n\
                  [[ingress]]\nkind = \"udp\"\nlisten = \"{}\"\nagent = \"{route}\"\ntarget = \"udp:{udp}\"\n",
-                at.quic, at.admin, at.http, at.tcp, at.udp
+                at.http, at.tcp, at.udp
             );
-            proxies.push(Process::start(
-                node_command(dir, &name, &config)?,
-                dir,
-                &name,
-            )?);
+            proxies.push(start_proxy(dir, index, &config)?);
         }
         for (index, proxy) in proxies.iter().enumerate() {
             let connected = mesh_harness::probe::eventually("the proxy's peers", || async move {
@@ -182,22 +166,6 @@ impl Fleet {
     }
 }
 
-const fn local(port: u16) -> SocketAddr {
-    SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), port)
-}
-
-fn addresses(proxy: usize) -> ProxyAddresses {
-    let [quic, admin, http, tcp, udp] =
-        [1100, 1200, 1300, 1400, 1500].map(|base: u16| local(base + proxy as u16));
-    ProxyAddresses {
-        quic,
-        admin,
-        http,
-        tcp,
-        udp,
-    }
-}
-
 /// The indices of the proxies to which an agent has connected.
 fn proxies_of(agent: &Process) -> Vec<usize> {
     let log = agent.log();
@@ -206,7 +174,7 @@ fn proxies_of(agent: &Process) -> Vec<usize> {
             .any(|line| line.contains("connected to a proxy") && line.contains(name))
     };
     (0..PROXIES)
-        .filter(|index| is_logged(&format!("proxy-{index}")))
+        .filter(|index| is_logged(&proxy_name(*index)))
         .collect()
 }
 

@@ -1,7 +1,7 @@
 //! The processes of a fleet: three proxies, and agents that connect to two of them.
 
 use std::fs;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
@@ -18,9 +18,8 @@ use tokio::time::{Instant, sleep};
 
 use crate::process::Process;
 use crate::subjects::agents::{agent_name, issue};
-use crate::subjects::node::{certs, node_command};
-
-pub(super) const PROXIES: usize = 3;
+use crate::subjects::cluster::{PROXIES, addresses, create_cluster, quic_addresses, start_proxy};
+use crate::subjects::node::node_command;
 
 /// The connections of each agent.
 const CONNECTIONS: usize = 2;
@@ -36,11 +35,6 @@ const PATIENCE: Duration = Duration::from_secs(600);
 
 /// The pause between two checks of the proxies.
 const POLL: Duration = Duration::from_millis(200);
-
-/// The first port of each kind. They are below the ephemeral range of the private network namespace.
-const QUIC_PORT: u16 = 1100;
-const ADMIN_PORT: u16 = 1200;
-const HTTP_PORT: u16 = 1300;
 
 #[derive(Debug)]
 pub(super) struct Deployment {
@@ -62,10 +56,7 @@ impl Deployment {
     /// namespace.
     pub(super) async fn start(agent_count: usize, target: SocketAddr) -> anyhow::Result<Self> {
         let dir = tempfile::Builder::new().prefix("mesh-benches-").tempdir()?;
-        certs(dir.path(), &["init", "--cluster", "fleet.example.com"])?;
-        for index in 0..PROXIES {
-            certs(dir.path(), &["issue", "proxy", &proxy_name(index)])?;
-        }
+        create_cluster(dir.path(), "fleet.example.com")?;
         let mut deployment = Self {
             agent_count,
             target,
@@ -92,14 +83,12 @@ impl Deployment {
         let dir = self.dir.path();
         for (index, slot) in self.proxies.iter_mut().enumerate() {
             if slot.is_none() {
-                let name = proxy_name(index);
-                let command = node_command(dir, &name, &proxy_config(index))?;
-                *slot = Some(Process::start(command, dir, &name)?);
+                *slot = Some(start_proxy(dir, index, &proxy_config(index))?);
             }
         }
         for (index, proxy) in self.running() {
             let ready = eventually("a ready proxy", || async move {
-                let response = http::get(address(ADMIN_PORT, index), "/readyz").await?;
+                let response = http::get(addresses(index).admin, "/readyz").await?;
                 ensure!(response.status == 200, "{}", response.text());
                 Ok(())
             });
@@ -161,7 +150,7 @@ impl Deployment {
     pub(super) async fn shares(&self) -> anyhow::Result<Vec<(u32, usize)>> {
         let mut shares = Vec::new();
         for (index, proxy) in self.running() {
-            let metrics = metrics(address(ADMIN_PORT, index)).await?;
+            let metrics = metrics(addresses(index).admin).await?;
             shares.push((proxy.id(), metrics.sum("mesh_proxy_agents") as usize));
         }
         Ok(shares)
@@ -196,33 +185,15 @@ impl Deployment {
     }
 
     fn update_balancer(&self) {
-        let ingresses = self.running().map(|(index, _)| address(HTTP_PORT, index));
+        let ingresses = self.running().map(|(index, _)| addresses(index).http);
         self.ready.send_replace(ingresses.collect());
     }
 }
 
-fn proxy_name(index: usize) -> String {
-    format!("proxy-{index}")
-}
-
-fn address(first_port: u16, proxy: usize) -> SocketAddr {
-    (Ipv4Addr::LOCALHOST, first_port + proxy as u16).into()
-}
-
-fn quic_addresses() -> Vec<String> {
-    (0..PROXIES)
-        .map(|index| address(QUIC_PORT, index).to_string())
-        .collect()
-}
-
 fn proxy_config(index: usize) -> String {
-    let [quic, admin, http] = [QUIC_PORT, ADMIN_PORT, HTTP_PORT].map(|port| address(port, index));
-    let name = proxy_name(index);
-    let peers = quic_addresses();
+    let http = addresses(index).http;
     format!(
-        "role = \"proxy\"\n[quic]\nlisten = \"{quic}\"\n[admin]\nlisten = \"{admin}\"\n\
-         [proxy]\nstate_dir = \"{name}.state\"\npeers = {peers:?}\nagent_connection_count = {CONNECTIONS}\n\
-         [[ingress]]\nkind = \"http\"\nlisten = \"{http}\"\n"
+        "agent_connection_count = {CONNECTIONS}\n[[ingress]]\nkind = \"http\"\nlisten = \"{http}\"\n"
     )
 }
 
