@@ -44,6 +44,9 @@ pub(crate) struct FleetArgs {
     /// The events to measure, separated by commas. The default is all.
     #[arg(long, value_enum, value_delimiter = ',')]
     events: Vec<Event>,
+    /// The proxies' `proxy.drain_deadline` in seconds, instead of its default.
+    #[arg(long, value_name = "N")]
+    drain_seconds: Option<u32>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -69,7 +72,7 @@ pub(crate) fn run(args: &FleetArgs) -> anyhow::Result<()> {
         );
         let mut columns = Vec::new();
         for &count in &args.agents {
-            let column = measure(count, &args.events).await;
+            let column = measure(count, args).await;
             columns.push(column.with_context(|| format!("{count} agents"))?);
         }
         println!("{}", table(&args.agents, &columns));
@@ -77,16 +80,16 @@ pub(crate) fn run(args: &FleetArgs) -> anyhow::Result<()> {
     })
 }
 
-async fn measure(count: usize, events: &[Event]) -> anyhow::Result<Column> {
+async fn measure(count: usize, args: &FleetArgs) -> anyhow::Result<Column> {
     let web = mesh_harness::web::start().await?;
-    let mut deployment = Deployment::start(count, web.addr).await?;
+    let mut deployment = Deployment::start(count, web.addr, args.drain_seconds).await?;
     sleep(SETTLE).await;
     let mut column = measure_idle(&deployment).await?;
     eprintln!("{count} agents: {column:?}");
 
     // The order is fixed, because the proxy that fails in the last event does not return.
     for event in Event::value_variants() {
-        if events.is_empty() || events.contains(event) {
+        if args.events.is_empty() || args.events.contains(event) {
             let rows = measure_event(*event, &mut deployment).await;
             let rows = rows.with_context(|| format!("{event:?}"))?;
             eprintln!("{count} agents: {rows:?}");

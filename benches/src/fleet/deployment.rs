@@ -41,6 +41,8 @@ pub(super) struct Deployment {
     pub(super) agent_count: usize,
     /// The web server that all agents allow.
     pub(super) target: SocketAddr,
+    /// The proxies' `proxy.drain_deadline`, if it is not the default.
+    drain_seconds: Option<u32>,
     /// The proxies that run.
     proxies: [Option<Process>; PROXIES],
     suspended: Vec<Process>,
@@ -54,12 +56,17 @@ pub(super) struct Deployment {
 impl Deployment {
     /// Starts all processes, and waits until the agents have connected. The caller must be in a private network
     /// namespace.
-    pub(super) async fn start(agent_count: usize, target: SocketAddr) -> anyhow::Result<Self> {
+    pub(super) async fn start(
+        agent_count: usize,
+        target: SocketAddr,
+        drain_seconds: Option<u32>,
+    ) -> anyhow::Result<Self> {
         let dir = tempfile::Builder::new().prefix("mesh-benches-").tempdir()?;
         create_cluster(dir.path(), "fleet.example.com")?;
         let mut deployment = Self {
             agent_count,
             target,
+            drain_seconds,
             proxies: Default::default(),
             suspended: Vec::new(),
             agents: Vec::new(),
@@ -83,7 +90,8 @@ impl Deployment {
         let dir = self.dir.path();
         for (index, slot) in self.proxies.iter_mut().enumerate() {
             if slot.is_none() {
-                *slot = Some(start_proxy(dir, index, &proxy_config(index))?);
+                let config = proxy_config(index, self.drain_seconds);
+                *slot = Some(start_proxy(dir, index, &config)?);
             }
         }
         for (index, proxy) in self.running() {
@@ -190,10 +198,13 @@ impl Deployment {
     }
 }
 
-fn proxy_config(index: usize) -> String {
+fn proxy_config(index: usize, drain_seconds: Option<u32>) -> String {
+    let drain = drain_seconds.map_or_else(String::new, |seconds| {
+        format!("drain_deadline = \"{seconds}s\"\n")
+    });
     let http = addresses(index).http;
     format!(
-        "agent_connection_count = {CONNECTIONS}\n[[ingress]]\nkind = \"http\"\nlisten = \"{http}\"\n"
+        "agent_connection_count = {CONNECTIONS}\n{drain}[[ingress]]\nkind = \"http\"\nlisten = \"{http}\"\n"
     )
 }
 
