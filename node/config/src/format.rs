@@ -117,6 +117,18 @@ fn string_len(text: &str) -> usize {
     text.len()
 }
 
+#[cfg(any(test, mesh_fuzz))]
+fuzz_target!(
+    config_message,
+    [r#"[[ingress]], [tls.a], é = "\é [tls]" and open = true"#],
+    |text: &str| {
+        let has_toml = text.contains(" = ") || text.contains('[');
+        for format in [Format::Yaml, Format::Json] {
+            assert!(format.translate(text) == text || has_toml);
+        }
+    }
+);
+
 #[cfg(test)]
 mod tests {
     use super::*;

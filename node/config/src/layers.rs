@@ -329,3 +329,23 @@ fuzz_target!(
         assert!(!report.incomplete || !report.errors.is_empty());
     }
 );
+
+#[cfg(any(test, mesh_fuzz))]
+fuzz_target!(
+    config_in_json,
+    [
+        r#"{"role":"proxy","proxy":{"generation":1e+06,"end_revoked":true,"group":"\u00e9\n"}}"#,
+        "{\n\t\"grant\": [{\"who\": [\"user:a\"], \"may\": \"dial\", \"agents\": []}]\n}\n"
+    ],
+    |text: &str| {
+        let mut layers = Layers::default();
+        layers.text(&Path::new("mesh.json").into(), text);
+        layers.end_files();
+        let (_, _, report) = layers.merge();
+        // A generator that has failed leaves an empty file, or the beginning of one.
+        let is_cut = text.trim().is_empty() || (text.starts_with('{') && !text.contains('}'));
+        if is_cut || report.incomplete {
+            assert!(!report.errors.is_empty());
+        }
+    }
+);

@@ -233,6 +233,27 @@ fuzz_target!(
     }
 );
 
+#[cfg(any(test, mesh_fuzz))]
+fuzz_target!(
+    snapshot_report,
+    [
+        r#"{"source":"p1","lineage":[[7,3],[2,18446744073709551615]],"digest":"a","is_current":true,
+        "error":"b","needs_restart":["c"],"shares_keys":false}"#
+    ],
+    |json: &[u8]| {
+        let Ok(report) = serde_json::from_slice::<SnapshotReport>(json) else {
+            return;
+        };
+        let mut next = Lineage::default();
+        next.merge(&report.lineage);
+        next.advance(1);
+        assert!(next.number() >= report.lineage.number());
+        let written = serde_json::to_vec(&report).unwrap_or_default();
+        let again = serde_json::from_slice::<SnapshotReport>(&written);
+        assert_eq!(again.ok(), Some(report));
+    }
+);
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -54,6 +54,18 @@ fn placeholder(text: &str) -> Option<&str> {
         })
 }
 
+#[cfg(any(test, mesh_fuzz))]
+fuzz_target!(
+    config_placeholder,
+    ["é ${HOME:-/é} a", "}} {{ .Values.a }}"],
+    |text: &str| {
+        if let Some(found) = placeholder(text) {
+            assert!(found.ends_with('}'));
+            assert!(placeholder(found).is_some());
+        }
+    }
+);
+
 #[cfg(test)]
 mod tests {
     use super::*;
