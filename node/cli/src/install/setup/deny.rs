@@ -118,3 +118,23 @@ fn with_line(mut list: String, line: &str) -> String {
     }
     list + line + "\n"
 }
+
+#[cfg(any(test, mesh_fuzz))]
+fuzz_target!(
+    setup_deny_list,
+    ["# a\r\n proxy:p2 # b\nserial 4f\nspiffe://example.com/proxy/p2\nproxy:p22"],
+    |text: &str| {
+        const LINE: &str = "proxy:p2";
+        let Ok(cluster) = "example.com".parse::<Cluster>() else {
+            return;
+        };
+        let Ok(entry) = DenyEntry::parse(LINE, &cluster) else {
+            return;
+        };
+        let others = without(text, &entry, &cluster);
+        let added = with_line(others.clone(), LINE);
+        assert_eq!(added.lines().next_back(), Some(LINE));
+        let removed = without(&added, &entry, &cluster);
+        assert_eq!(removed.trim_end(), others.trim_end());
+    }
+);

@@ -289,3 +289,15 @@ fn other_rights(proxy: &Proxy, user: &NodeName) -> Option<Finding> {
         format!("`mesh explain --as user:{user} AGENT/TARGET` names them"),
     ))
 }
+
+#[cfg(any(test, mesh_fuzz))]
+fuzz_target!(
+    setup_user_argument,
+    ["group:ops", "group:../a", "bob@example.com"],
+    |text: &str| {
+        // The name of a group becomes that of a file.
+        if let Ok(Grantee::Group(name)) = Grantee::parse(text) {
+            assert!(!group::file_name(&name).contains(['/', '\\']));
+        }
+    }
+);

@@ -127,3 +127,19 @@ fn proxy_options(host: &Host, config: &Path) -> String {
     }
     options
 }
+
+#[cfg(any(test, mesh_fuzz))]
+fuzz_target!(
+    setup_grant_file,
+    ["[[grant]]\nwho = ['user:a']\nagents = ['a1', 'web-*']\ntargets = ['service:*']\n"],
+    |text: &str| {
+        let Ok(GrantFile { grant: [written] }) = toml::from_str::<GrantFile>(text) else {
+            return;
+        };
+        let covers_ssh = SSH_TARGETS.into_iter().all(|target| written.covers(target));
+        assert!(covers_ssh || written.targets.is_some());
+        let narrowed = grant("user:a", &written.agents, &SSH_TARGETS);
+        let again = toml::from_str::<GrantFile>(&narrowed);
+        assert!(again.is_ok_and(|file| file.grant[0].agents == written.agents));
+    }
+);
