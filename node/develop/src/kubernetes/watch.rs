@@ -365,6 +365,23 @@ fn too_many(client: Client<'_>, resource: &str) -> KubernetesError {
     ))
 }
 
+#[cfg(any(test, mesh_fuzz))]
+fuzz_target!(
+    kubernetes_watch_event,
+    [
+        r#"{"type":"MODIFIED","object":{"metadata":{"name":"a","resourceVersion":"7"}}}"#,
+        r#"{"type":"ERROR","object":{"code":429,"details":{"retryAfterSeconds":18446744073709551615}}}"#
+    ],
+    |line: &[u8]| {
+        let event = parse_event::<BTreeMap<String, serde_json::Value>>(line);
+        if let Ok((WatchEvent::Error(status), _)) = event
+            && let Err(KubernetesError::Postponed(wait)) = end_of_watch(&status)
+        {
+            assert!((1..=60).contains(&wait.as_secs()));
+        }
+    }
+);
+
 #[cfg(test)]
 mod tests {
     use super::*;
