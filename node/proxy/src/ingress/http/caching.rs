@@ -20,6 +20,7 @@ const SURROGATE_CONTROL: HeaderName = HeaderName::from_static("surrogate-control
 pub(super) fn protect(headers: &mut HeaderMap, edits: Option<&HeaderEdits>) {
     let is_chosen = is_edited(edits, &CACHE_CONTROL) && headers.contains_key(CACHE_CONTROL);
     if !is_chosen {
+        replace_unclosed_directives(headers);
         remove_sharing_directives(headers);
         set_private(headers);
     }
@@ -41,6 +42,24 @@ pub(super) fn set_private(headers: &mut HeaderMap) {
     if !directives(headers, &CACHE_CONTROL).any(|directive| is_among(directive, &["private"])) {
         headers::append(headers, CACHE_CONTROL, HeaderValue::from_static("private"));
     }
+}
+
+/// A directive with an unclosed quote would swallow the `private` that is appended to it. It may also hide a stricter
+/// one, so `no-store` takes its place.
+fn replace_unclosed_directives(headers: &mut HeaderMap) {
+    let is_unclosed = |directive: &[u8]| {
+        let quotes = directive.iter().filter(|byte| **byte == b'"');
+        !quotes.count().is_multiple_of(2)
+    };
+    if !directives(headers, &CACHE_CONTROL).any(is_unclosed) {
+        return;
+    }
+    let mut kept: Vec<&[u8]> = directives(headers, &CACHE_CONTROL)
+        .filter(|directive| !is_unclosed(directive))
+        .collect();
+    kept.push(b"no-store");
+    let value = join(&kept);
+    headers.insert(CACHE_CONTROL, value);
 }
 
 fn remove_sharing_directives(headers: &mut HeaderMap) {
@@ -125,6 +144,27 @@ fn directives<'a>(
         .filter(|directive| !directive.is_empty())
 }
 
+#[cfg(any(test, mesh_fuzz))]
+fuzz_target!(
+    cache_control,
+    [r#"Public, s-maxage=6,, private="a, b", content="ESI/1.0", no-cache"#],
+    |data: &[u8]| {
+        let Ok(value) = HeaderValue::from_bytes(data) else {
+            return;
+        };
+        let mut headers = HeaderMap::new();
+        headers.insert(CACHE_CONTROL, value.clone());
+        headers.insert(SURROGATE_CONTROL, value.clone());
+        headers.insert("cdn-cache-control", value);
+        protect(&mut headers, None);
+        let has = |name: &str| {
+            directives(&headers, &CACHE_CONTROL).any(|directive| is_among(directive, &[name]))
+        };
+        assert!(has("private") && !has("public"));
+        assert!(!headers.contains_key("cdn-cache-control"));
+    }
+);
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -135,6 +175,7 @@ mod tests {
             (&[][..], "private"),
             (&["max-age=60"], "max-age=60, private"),
             (&["public"], "private"),
+            (&[r#"max-age=60, a="b"#], "max-age=60, no-store, private"),
             (&["no-cache, private"], "no-cache, private"),
             (
                 &["Public,max-age=60", "S-MAXAGE=600, immutable"],
