@@ -18,10 +18,7 @@ use mesh_harness::programs::{Daemon, Finished, command, find, run, run_fed};
 use mesh_harness::sshd::Sshd;
 use tempfile::TempDir;
 
-fn document(path: &str) -> Result<String> {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
-    fs::read_to_string(root.join(path)).context(path.to_owned())
-}
+use crate::packages::manual::document;
 
 /// The text under a heading, up to the next heading.
 fn section<'t>(text: &'t str, heading: &str) -> Result<&'t str> {

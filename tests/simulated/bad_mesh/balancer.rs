@@ -4,7 +4,8 @@ use anyhow::ensure;
 use mesh_harness::Result;
 use mesh_harness::sim::{Balancing, World};
 
-use crate::bad_mesh::support::{MINUTE, SECOND, gauge, scenario, to_count};
+use crate::agents::support::{gauge, to_count};
+use crate::bad_mesh::support::{MINUTE, SECOND, scenario};
 
 /// The agent reaches the other proxies at their advertised addresses and keeps its connection to the first one. When
 /// another proxy dies, the agent dials the balancer only a bounded number of times.

@@ -7,7 +7,8 @@ use mesh_harness::Result;
 use mesh_harness::rogue::{encoded, member, sends, view};
 use mesh_harness::sim::{Answer, NodeId, World};
 
-use crate::bad_mesh::support::{MINUTE, Mesh, SECOND, gauge, scenario, unroutable_datagrams};
+use crate::agents::support::gauge;
+use crate::bad_mesh::support::{MINUTE, Mesh, SECOND, scenario, unroutable_datagrams};
 
 const NAME: &str = "proxies.example.com";
 

@@ -10,6 +10,8 @@ use mesh_harness::sim::{Action, Link, NodeId, Transport, World, run};
 use mesh_proto::wire::Member;
 use serde_json::Value;
 
+use crate::agents::support::{gauge, to_count};
+
 pub(crate) const MS: Duration = Duration::from_millis(1);
 pub(crate) const SECOND: Duration = Duration::from_secs(1);
 pub(crate) const MINUTE: Duration = Duration::from_secs(60);
@@ -194,22 +196,7 @@ impl Mesh {
     }
 }
 
-/// Returns the value of one time series of a node.
-pub(crate) fn gauge(world: &World, node: NodeId, series: &str) -> Result<usize> {
-    Ok(to_count(world.metrics(node)?.get(series)?))
-}
-
 /// Returns the number of datagrams to addresses without a host.
 pub(crate) fn unroutable_datagrams(world: &World) -> u64 {
     world.net().count(Transport::Udp, Action::NoRoute)
-}
-
-/// Converts a metric's value to a count.
-#[expect(
-    clippy::cast_possible_truncation,
-    clippy::cast_sign_loss,
-    reason = "counts of a test are small and not negative"
-)]
-pub(crate) fn to_count(value: f64) -> usize {
-    value as usize
 }
