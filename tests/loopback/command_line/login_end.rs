@@ -4,10 +4,8 @@ use std::fs;
 use std::io::Write as _;
 use std::net::{TcpListener, TcpStream};
 use std::path::PathBuf;
-use std::process::ChildStdin;
 
 use certs::format_utc;
-use mesh_harness::binary::Process;
 use mesh_harness::processes::CLUSTER;
 use mesh_harness::sso::{Laptop, SsoFleet, browser};
 use mesh_harness::{Result, programs};
@@ -17,20 +15,9 @@ fn stored(laptop: &Laptop, name: &str) -> PathBuf {
     laptop.home().join(".config/mesh/logins").join(name)
 }
 
-fn logged_in() -> Result<(SsoFleet, Laptop)> {
-    let (sso, laptop) = (SsoFleet::start("")?, Laptop::new()?);
-    sso.login(&laptop)?.expect(0, "groups: ops")?;
-    Ok((sso, laptop))
-}
-
-fn start_stdio(sso: &SsoFleet, laptop: &Laptop) -> Result<(Process, ChildStdin)> {
-    let line = format!("forward --stdio {}", sso.granted());
-    Process::spawn_with_input(laptop.command(&line)?)
-}
-
 #[test]
 fn each_command_names_the_remedy_in_one_line() -> Result {
-    let (sso, laptop) = logged_in()?;
+    let (sso, laptop) = SsoFleet::with_login()?;
     laptop.mesh("ssh-config", 0, &format!("{CLUSTER}.join"))?;
     laptop.mesh("certs renew", 2, "cannot be renewed: run `mesh login`")?;
 
@@ -58,7 +45,7 @@ fn each_command_names_the_remedy_in_one_line() -> Result {
 
 #[test]
 fn commands_warn_before_the_end_and_do_not_renew() -> Result {
-    let (sso, laptop) = logged_in()?;
+    let (sso, laptop) = SsoFleet::with_login()?;
     let credential = || -> Result<(Value, String)> {
         let finished = programs::run(&mut laptop.command("kube credential")?)?.must()?;
         let credential: Value = serde_json::from_str(&finished.text())?;
@@ -72,7 +59,7 @@ fn commands_warn_before_the_end_and_do_not_renew() -> Result {
     let warning = format!("warning: the login to {CLUSTER} expires at {end}: run `mesh login`\n");
     assert_eq!(credential()?, (json!(end), warning.clone()));
 
-    let (mut stdio, mut input) = start_stdio(&sso, &laptop)?;
+    let (mut stdio, mut input) = sso.start_stdio(&laptop)?;
     stdio.wait_for_log(warning.trim_end())?;
     input.write_all(b"ping\n")?;
     drop(input);

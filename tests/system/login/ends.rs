@@ -14,23 +14,12 @@ use mesh_harness::wall_clock::MovableClock;
 /// Commands warn of a login that ends so soon. The provider's tokens last longer, so a login works after that time.
 const SHORT_SECS: i64 = 300;
 
-fn logged_in() -> Result<(SsoFleet, Laptop)> {
-    let (sso, laptop) = (SsoFleet::start("")?, Laptop::new()?);
-    sso.login(&laptop)?.expect(0, "groups: ops")?;
-    Ok((sso, laptop))
-}
-
 fn start_forward(sso: &SsoFleet, laptop: &Laptop) -> Result<Forward> {
     let address = free_port()?;
     let line = format!("forward {}:{}", address.port(), sso.granted());
     let mut process = laptop.begin(&line)?.process;
     process.wait_for_log("ready: ")?;
     Ok(Forward { address, process })
-}
-
-fn start_stdio(sso: &SsoFleet, laptop: &Laptop) -> Result<(Process, ChildStdin)> {
-    let line = format!("forward --stdio {}", sso.granted());
-    Process::spawn_with_input(laptop.command(&line)?)
 }
 
 fn exchange(stdio: &mut Process, input: &mut ChildStdin, line: &str) -> Result {
@@ -52,7 +41,7 @@ fn wait_for_moves(sso: &SsoFleet, count: f64) -> Result {
 #[test]
 fn streams_survive_a_timely_login() -> Result {
     let clock = MovableClock::new()?;
-    let (sso, laptop) = logged_in()?;
+    let (sso, laptop) = SsoFleet::with_login()?;
     let mut forward = start_forward(&sso, &laptop)?;
     let mut stream = forward.connect()?;
     // This one keeps the first certificate, and shows when the proxy cuts it.
@@ -61,9 +50,9 @@ fn streams_survive_a_timely_login() -> Result {
 
     sso.replace_login(&laptop, "sso-alice", SHORT_SECS)?;
     sso.replace_login(&witness, "sso-alice", SHORT_SECS)?;
-    let (mut cut, mut cut_input) = start_stdio(&sso, &witness)?;
+    let (mut cut, mut cut_input) = sso.start_stdio(&witness)?;
     exchange(&mut cut, &mut cut_input, "witness")?;
-    let (mut stdio, mut input) = start_stdio(&sso, &laptop)?;
+    let (mut stdio, mut input) = sso.start_stdio(&laptop)?;
     stdio.wait_for_log("expires at")?;
     exchange(&mut stdio, &mut input, "first line")?;
     forward.process.wait_for_log("expires at")?;
@@ -89,11 +78,11 @@ fn streams_survive_a_timely_login() -> Result {
 #[test]
 fn the_end_cuts_connections_and_a_forward_waits_for_a_late_login() -> Result {
     let clock = MovableClock::new()?;
-    let (sso, laptop) = logged_in()?;
+    let (sso, laptop) = SsoFleet::with_login()?;
     let mut forward = start_forward(&sso, &laptop)?;
     let mut stream = forward.connect()?;
     let end = format_utc(sso.replace_login(&laptop, "sso-alice", SHORT_SECS)?);
-    let (mut stdio, mut input) = start_stdio(&sso, &laptop)?;
+    let (mut stdio, mut input) = sso.start_stdio(&laptop)?;
     stdio.wait_for_log("expires at")?;
     exchange(&mut stdio, &mut input, "open")?;
     wait_for_moves(&sso, 1.0)?;

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::net::SocketAddr;
+use std::process::ChildStdin;
 
 use certs::{Authority, BACKDATED_SECS, Csr, Identity, KeyKind, Kind, Validity};
 use node::config::join::JoinFile;
@@ -43,6 +44,14 @@ impl SsoFleet {
     /// Starts a fleet. `keys` adds or replaces keys of `[sso]`, and may begin other tables of the signer.
     pub fn start(keys: &str) -> Result<Self> {
         Self::start_with(CLUSTER, Provider::start()?, keys)
+    }
+
+    /// Starts a fleet with the default keys, and a laptop that has logged in.
+    pub fn with_login() -> Result<(Self, Laptop)> {
+        let sso = Self::start("")?;
+        let laptop = Laptop::new()?;
+        sso.login(&laptop)?.expect(0, "groups: ops")?;
+        Ok((sso, laptop))
     }
 
     /// As [`Self::start`], with this cluster and provider. The provider's authority is in `provider.pem`.
@@ -139,6 +148,12 @@ impl SsoFleet {
     /// Logs in with the browser.
     pub fn login(&self, laptop: &Laptop) -> Result<Outcome> {
         laptop.login(&self.login_line())
+    }
+
+    /// Starts `mesh forward --stdio` to [`Self::granted`] on the laptop.
+    pub fn start_stdio(&self, laptop: &Laptop) -> Result<(Process, ChildStdin)> {
+        let line = format!("forward --stdio {}", self.granted());
+        Process::spawn_with_input(laptop.command(&line)?)
     }
 
     /// The address that is registered at the provider.
