@@ -20,7 +20,6 @@ const SURROGATE_CONTROL: HeaderName = HeaderName::from_static("surrogate-control
 pub(super) fn protect(headers: &mut HeaderMap, edits: Option<&HeaderEdits>) {
     let is_chosen = is_edited(edits, &CACHE_CONTROL) && headers.contains_key(CACHE_CONTROL);
     if !is_chosen {
-        replace_unclosed_directives(headers);
         remove_sharing_directives(headers);
         set_private(headers);
     }
@@ -39,6 +38,7 @@ pub(super) fn protect_person(headers: &mut HeaderMap, edits: Option<&HeaderEdits
 
 /// Adds the directive `private`, unless the response has it.
 pub(super) fn set_private(headers: &mut HeaderMap) {
+    replace_unclosed_directives(headers);
     if !directives(headers, &CACHE_CONTROL).any(|directive| is_among(directive, &["private"])) {
         headers::append(headers, CACHE_CONTROL, HeaderValue::from_static("private"));
     }
