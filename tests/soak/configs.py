@@ -7,6 +7,9 @@ from network import ADDRESSES
 from programs import replace, run
 
 PROXIES = ["p1", "p2", "p3"]
+# These run only during the rollout by generation. No node or user is configured with their addresses.
+EXTRA_PROXIES = ["p4", "p5", "p6"]
+ALL_PROXIES = [*PROXIES, *EXTRA_PROXIES]
 # Each with the number of its connections. Requests for db pass between proxies. web-2 uses WebSocket, so it connects to
 # all proxies: otherwise a descriptor would move from one to another.
 AGENTS = {"web-1": 2, "web-2": 3, "db": 1, "signer": 3}
@@ -98,7 +101,7 @@ http {{
 
 
 def write_nodes():
-    for name in PROXIES:
+    for name in ALL_PROXIES:
         replace(f"{name}/node.toml", PROXY.format(name=name, address=ADDRESSES[name]))
         os.mkdir(f"{name}/shared")
         for file, text in ("sites.toml", SITES), ("grants.toml", GRANTS), ("tokens", f"ci:{TOKEN}\n"):
@@ -108,7 +111,7 @@ def write_nodes():
         services = {"db": DB, "signer": SIGNER}.get(name, WEB)
         common = f'join = "{name}.join"\nquic.transport = "{transport}"\nagent.connection_count = {count}\n'
         replace(f"{name}/node.toml", f'{common}agent.drain_deadline = "15s"\n{services}')
-    for name in *PROXIES, "signer":
+    for name in *ALL_PROXIES, "signer":
         replace(f"{name}/denied", "")
 
 

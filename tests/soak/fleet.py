@@ -9,7 +9,7 @@ from pathlib import Path
 
 import configs
 import network
-from configs import AGENTS, PERSON, PERSON_PORT, PROXIES, USERS
+from configs import AGENTS, ALL_PROXIES, PERSON, PERSON_PORT, PROXIES, USERS
 from network import ADDRESSES
 from programs import PATIENCE_S, replace, run, spawn, until
 
@@ -22,27 +22,35 @@ def mount_disk(name):
     return server
 
 
+def drain(name, process):
+    process.terminate()
+    if process.wait(PATIENCE_S) != 0:
+        raise RuntimeError(f"{name} exited with {process.returncode} after SIGTERM")
+
+
 class Fleet:
     """Works in the current directory, in which each node and user has a directory."""
 
     def __init__(self, released):
         self.released = released
         # By the name of a node or user.
-        self.binaries = dict.fromkeys([*PROXIES, *AGENTS, *USERS, PERSON], released)
+        self.binaries = dict.fromkeys([*ALL_PROXIES, *AGENTS, *USERS, PERSON], released)
         self.processes = {}
+        # The generation with which each proxy starts.
+        self.generations = dict.fromkeys(ALL_PROXIES, 0)
         # By host and name.
         self.applications = {}
         # The admin port of each node, which changes so that two processes of an agent can overlap.
-        self.admin_ports = dict.fromkeys([*PROXIES, *AGENTS], 7480)
+        self.admin_ports = dict.fromkeys([*ALL_PROXIES, *AGENTS], 7480)
         self.write_files()
         # The server of the file system under each proxy's state directory.
-        self.disks = {name: mount_disk(name) for name in PROXIES}
+        self.disks = {name: mount_disk(name) for name in ALL_PROXIES}
 
     def write_files(self):
         run("faketime", "-f", "-2d", self.released, "certs", "init", "--cluster", "example.com")
         for name in self.binaries:
             os.mkdir(name)
-        for name in *PROXIES, *AGENTS, *USERS:
+        for name in *ALL_PROXIES, *AGENTS, *USERS:
             self.issue(name, days=30)
         configs.write_nodes()
         configs.write_applications()
@@ -50,7 +58,7 @@ class Fleet:
 
     def issue(self, name, days, age_s=0):
         """Replaces a join file with one that was issued `age_s` ago."""
-        role = "proxy" if name in PROXIES else "agent" if name in AGENTS else "user"
+        role = "proxy" if name in ALL_PROXIES else "agent" if name in AGENTS else "user"
         proxies = [f"--proxy={ADDRESSES[proxy]}" for proxy in PROXIES]
         bundle = [self.released, "certs", "bundle", role, name, f"--days={days}", *proxies]
         replace(f"{name}/{name}.join", run("faketime", "-f", f"-{age_s}", *bundle))
@@ -85,6 +93,8 @@ class Fleet:
         else:
             self.admin_ports[name] += 1
             host, arguments = name, self.config_options(name)
+        if name in ALL_PROXIES:
+            arguments += ["--set", f"proxy.generation={self.generations[name]}"]
         if name == "signer":
             arguments = ["certs", "serve", *arguments]
         self.processes[name] = spawn(host, f"{name}/mesh", self.binaries[name], *arguments)
@@ -98,11 +108,12 @@ class Fleet:
         if name in AGENTS:
             self.start_process(name)
             self.until_connected()
-        previous.terminate()
-        if previous.wait(PATIENCE_S) != 0:
-            raise RuntimeError(f"{name} exited with {previous.returncode} after SIGTERM")
+        drain(name, previous)
         if name not in AGENTS:
             self.start_process(name)
+
+    def stop(self, name):
+        drain(name, self.processes.pop(name))
 
     def power_off(self, host):
         network.set_connected(host, False)
@@ -151,10 +162,23 @@ class Fleet:
         lines = (self.admin(name, "/metrics") or "").splitlines()
         return sum(float(line.split()[-1]) for line in lines if line.startswith((metric + " ", metric + "{")))
 
+    def running_proxies(self):
+        return {name for name in ALL_PROXIES if name in self.processes}
+
+    def newest_proxies(self):
+        """Returns the running proxies of the highest generation."""
+        running = self.running_proxies()
+        highest = max(self.generations[name] for name in running)
+        return {name for name in running if self.generations[name] == highest}
+
     def until_connected(self):
-        for name in PROXIES:
-            until(f"{name} has its peers", lambda name=name: self.metric(name, "mesh_proxy_connected_peers") == 2)
-        for name, count in AGENTS.items():
+        proxies = self.running_proxies()
+        peers = len(proxies) - 1
+        for name in proxies:
+            until(f"{name} has its peers", lambda name=name: self.metric(name, "mesh_proxy_connected_peers") == peers)
+        for name, configured in AGENTS.items():
+            # The metric counts only the connections to the highest generation.
+            count = min(configured, len(self.newest_proxies()))
             until(
                 f"{name} has {count} proxies",
                 lambda name=name, count=count: self.metric(name, "mesh_agent_connected_proxies") == count,

@@ -8,6 +8,7 @@ import sys
 import time
 import traceback
 
+import generations
 import login
 import network
 import outages
@@ -36,6 +37,7 @@ def run(soak, current, seconds):
     roll_out(soak, "upgraded", current)
     roll_out(soak, "rolled back", soak.fleet.released)
     roll_out(soak, "upgraded again", current)
+    generations.roll_out(soak, current)
     use_new_features(soak)
     source.back_up()
     with rights.removed(soak):

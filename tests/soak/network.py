@@ -20,7 +20,7 @@ PACKET_BYTES_MAX = 2048
 # The most packets on all links together. Further ones are dropped.
 QUEUED_PACKETS_MAX = 10_000
 # The hosts of the second zone, and the additional delay of a packet between the zones.
-FAR_ZONE = {"p3", "web-2"}
+FAR_ZONE = {"p3", "p6", "web-2"}
 BETWEEN_ZONES_S = 0.050
 
 
@@ -48,6 +48,9 @@ LINKS = {
     "web-1": BONDED_RADIO,
     "web-2": HOME,
     "db": BONDED_RADIO,
+    "p4": DATA_CENTRE,
+    "p5": DATA_CENTRE,
+    "p6": DATA_CENTRE,
 }
 ADDRESSES = {host: f"10.77.0.{number}" for number, host in enumerate(LINKS, 1)}
 
