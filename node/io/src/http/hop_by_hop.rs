@@ -79,11 +79,30 @@ pub fn to_user(headers: &mut HeaderMap, status: StatusCode, version: Version) {
         Vec::new()
     };
     strip_hop_by_hop(headers);
+    repair_length(headers, status);
     if !upgrades.is_empty() {
         headers.insert(CONNECTION, HeaderValue::from_static("upgrade"));
         for upgrade in upgrades {
             headers.append(UPGRADE, upgrade);
         }
+    }
+}
+
+/// Leaves at most one number in the `Content-Length` of a response, and none if its status forbids the field (RFC 9110,
+/// section 8.6). HTTP/1.1 clients tolerate both mistakes, but HTTP/2 clients reject them.
+fn repair_length(headers: &mut HeaderMap, status: StatusCode) {
+    if status.is_informational() || status == StatusCode::NO_CONTENT {
+        headers.remove(CONTENT_LENGTH);
+        return;
+    }
+    let values = headers.get_all(CONTENT_LENGTH).iter();
+    let mut lengths = values.flat_map(|value| value.as_bytes().split(|byte| *byte == b','));
+    // The body is read by the first length.
+    let first = lengths.next();
+    if lengths.next().is_some()
+        && let Some(Ok(first)) = first.map(|first| HeaderValue::from_bytes(first.trim_ascii()))
+    {
+        headers.insert(CONTENT_LENGTH, first);
     }
 }
 
@@ -258,6 +277,7 @@ fuzz_target!(
             authenticates_connection(&headers),
             is_grpc(&headers, Version::HTTP_2),
         ));
+        to_user(&mut headers.clone(), StatusCode::OK, Version::HTTP_2);
         let upgrade = wanted_upgrade(&headers, Version::HTTP_11);
         to_target(&mut headers, Version::HTTP_2, upgrade, true);
         assert!(!list_has(&headers, &UPGRADE, "h2c"));
@@ -290,6 +310,26 @@ mod tests {
             TLS/1.2, HTTP/1.1|web socket|websocket\xa0|a/|a/1/2|";
         for value in ignored.split(|byte| *byte == b'|') {
             assert!(!is_forwarded(value), "{}", value.escape_ascii());
+        }
+    }
+
+    #[test]
+    fn a_response_gets_one_valid_length() {
+        for (status, sent, expected) in [
+            (200, &["2"][..], &["2"][..]),
+            (302, &["2", "2"], &["2"]),
+            (200, &["2 , 2"], &["2"]),
+            (204, &["2"], &[]),
+            (304, &["2"], &["2"]),
+            (200, &[], &[]),
+        ] {
+            let mut headers: HeaderMap = sent
+                .iter()
+                .map(|length| (CONTENT_LENGTH, HeaderValue::from_static(length)))
+                .collect();
+            to_user(&mut headers, status.try_into().unwrap(), Version::HTTP_2);
+            let lengths: Vec<_> = headers.get_all(CONTENT_LENGTH).iter().collect();
+            assert_eq!(lengths, expected, "{status} {sent:?}");
         }
     }
 
