@@ -222,7 +222,7 @@ fn split_local(text: &str) -> Result<(&str, &str), String> {
         && !head.starts_with('[')
     {
         return Err(format!(
-            "there is no agent before the target: write {port}:AGENT/{target}"
+            "there is no agent before the target: write {port}:AGENT/{target}, or {port}:AGENT/127.0.0.1:PORT for a port of the agent's own host"
         ));
     }
     if let Some(inner) = head.strip_prefix('[')

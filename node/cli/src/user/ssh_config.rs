@@ -196,7 +196,10 @@ fn host_line(patterns: &[String]) -> String {
 fn agent_pattern(text: &str) -> Result<String, String> {
     match text.replace('*', "a").parse::<NodeName>() {
         Ok(_) => Ok(text.to_owned()),
-        Err(_) => Err("write the name of an agent without its cluster, as db-1 or 'db-*'".into()),
+        Err(_) if text.contains('.') => {
+            Err("write the name of an agent without its cluster, as db-1 or 'db-*'".into())
+        }
+        Err(error) => Err(error.rule),
     }
 }
 
