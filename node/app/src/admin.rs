@@ -28,7 +28,7 @@ use std::time::Duration;
 
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use axum::routing::get;
+use axum::routing::{MethodFilter, get, on};
 use axum::{Extension, Router};
 use mesh_config::{AdminListen, CommonSpec};
 use mesh_io::http::serve;
@@ -309,12 +309,17 @@ impl Listeners {
 fn routes(registry: &Registry, readiness: &Readiness) -> Router {
     let (registry, readiness) = (registry.clone(), readiness.clone());
     let for_users = readiness.clone();
+    // HAProxy checks with OPTIONS, unless its config names another method.
+    let probe = MethodFilter::GET.or(MethodFilter::OPTIONS);
     Router::new()
-        .route("/healthz", get(async || "ok\n"))
-        .route("/readyz", get(async move || health(readiness.check())))
+        .route("/healthz", on(probe, async || "ok\n"))
+        .route(
+            "/readyz",
+            on(probe, async move || health(readiness.check())),
+        )
         .route(
             "/readyz/users",
-            get(async move || health(for_users.check_for_users())),
+            on(probe, async move || health(for_users.check_for_users())),
         )
         .route("/metrics", get(async move || metrics(&registry)))
 }

@@ -36,6 +36,14 @@ async fn an_isolated_proxy_is_ready_only_for_agents() -> Result {
     proxy.wait_for_log("proxy started")?;
     until_status(fleet.proxies[0].metrics, "/readyz", 200).await?;
     ensure!(status(fleet.proxies[0].metrics, "/readyz/users").await? == 503);
+    for method in ["HEAD", "OPTIONS"] {
+        for (path, expected) in [("/readyz", 200), ("/readyz/users", 503)] {
+            let request = Request::builder().method(method).uri(path);
+            let mut client = Client::connect(fleet.proxies[0].metrics).await?;
+            let answer = client.ask(request.body(Full::default())?).await?;
+            ensure!(answer.status == expected, "{method} {path}");
+        }
+    }
     let agent = fleet.spawn("agent", &agent_config(&fleet, ""))?;
     until_status(fleet.proxies[0].metrics, "/readyz/users", 200).await?;
     agent.signal("TERM")?;
