@@ -236,3 +236,29 @@ async fn changed_kubernetes_secrets_are_applied() -> Result {
     ensure!(agent.wait()?.success(), "{}", agent.log());
     Ok(())
 }
+
+/// A renewal hook or a supervisor may send the signal at any time.
+#[tokio::test]
+async fn sighup_during_the_first_read_is_a_reload() -> Result {
+    let pki = Pki::new("test.example.com")?;
+    let mut sections = proxy(free_port()?, free_port()?);
+    for number in 0..2000 {
+        sections += &format!(
+            "[[site]]\nname = 's{number}.example.com'\nagent = 'a1'\ntarget = 'service:web'\n"
+        );
+    }
+    sections += &format!("[[ingress]]\nkind = 'sites'\nlisten = '{}'\n", free_port()?);
+    let mut p1 = Reloading::start(&pki, Kind::Proxy, "p1", &sections, &[])?;
+    probe::eventually("the process has the text of its config", || async {
+        let counters = fs::read_to_string(format!("/proc/{}/io", p1.process.id()))?;
+        let read = counters
+            .lines()
+            .find_map(|line| line.strip_prefix("rchar: "));
+        ensure!(read.context("no counter")?.parse::<usize>()? >= sections.len());
+        Ok(())
+    })
+    .await?;
+    p1.process.signal("HUP")?;
+    p1.process.wait_for_log("nothing has changed")?;
+    p1.stop()
+}

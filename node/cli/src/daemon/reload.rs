@@ -165,10 +165,13 @@ impl Reloader {
     /// it should serve no connections.
     ///
     /// # Errors
-    /// If the config is invalid, or the signal handler cannot be installed.
-    pub(super) fn new(sources: Sources, read: Read, runtime: &Handle) -> Result<Self, CliError> {
-        let hangups = Reload::listen()
-            .map_err(|error| CliError::Failed(format!("cannot listen for signals: {error}")))?;
+    /// If the config is invalid.
+    pub(super) fn new(
+        sources: Sources,
+        read: Read,
+        hangups: Reload,
+        runtime: &Handle,
+    ) -> Result<Self, CliError> {
         let loaded = read
             .loaded
             .map_err(|errors| CliError::Usage(errors.to_string()))?;

@@ -18,6 +18,7 @@ use clap::Args;
 use mesh_app::{Bound, Parts, Runtimes};
 use mesh_config::{ConfigFiles, ReplacedCertificates, Resolved, Settings, Sources};
 use mesh_link::observe::log::{Log, LogFile};
+use mesh_os::signals::Reload;
 use tokio::runtime::Runtime;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -70,6 +71,12 @@ fn serve(
     prepare: &dyn Fn(&mut Resolved) -> Result<(), CliError>,
     on_connected: Box<dyn FnOnce() + '_>,
 ) -> Result<(), CliError> {
+    // A large config takes seconds to read, and an unhandled SIGHUP would end the process. Signals belong to the
+    // process, so the listener outlives this runtime.
+    let hangups = block_on(async {
+        Reload::listen()
+            .map_err(|error| CliError::Failed(format!("cannot listen for signals: {error}")))
+    })?;
     let mut read = reload::read(
         &sources,
         &ConfigFiles::Disk,
@@ -108,7 +115,7 @@ fn serve(
     let outcome = threads.main.block_on(async {
         let mut signals = Signals::new()?;
         let runtimes = threads.runtimes.clone();
-        let mut reloader = Reloader::new(sources.clone(), read, &runtimes.admin)?;
+        let mut reloader = Reloader::new(sources.clone(), read, hangups, &runtimes.admin)?;
         let mut parts = Parts {
             runtimes: runtimes.clone(),
             log: Some(log),
