@@ -3,17 +3,45 @@
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
+
+/// The suffix of the older file.
+const OLDER: &str = ".1";
+
+/// Replaces [`OLDER`] if another program keeps its archives under numbered names.
+const OVERFLOW: &str = ".overflow";
 
 /// Appends to a file. When that is full, it becomes `FILE.1`, and a new one begins.
 ///
 /// Each write adds all its bytes or none, and the write after a failure tries everything again. Other programs may
-/// move, delete or empty the file.
+/// move, delete or empty the file. If one of them keeps numbered archives, as logrotate does, a full file becomes
+/// `FILE.overflow` instead.
 #[derive(Debug)]
 pub struct LogFile {
     path: PathBuf,
     bytes_max: u64,
     /// The open file and its size.
     open: Option<(File, u64)>,
+    /// `FILE.1` as the first write found it, or as the last rotation to it left it. `None` before the first write.
+    known_older: Option<FileVersion>,
+}
+
+/// Distinguishes the files that have had the same name. The default is the version of a missing file.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+struct FileVersion {
+    bytes: u64,
+    modified: Option<SystemTime>,
+}
+
+impl FileVersion {
+    fn of(path: &Path) -> Self {
+        fs::metadata(path)
+            .map(|found| Self {
+                bytes: found.len(),
+                modified: found.modified().ok(),
+            })
+            .unwrap_or_default()
+    }
 }
 
 impl LogFile {
@@ -24,6 +52,7 @@ impl LogFile {
             path,
             bytes_max,
             open: None,
+            known_older: None,
         }
     }
 
@@ -54,13 +83,36 @@ impl LogFile {
         Ok(file.metadata()?.permissions() == old.permissions())
     }
 
-    fn rotate(&self) -> io::Result<()> {
-        let mut older = self.path.clone();
-        older.as_mut_os_string().push(".1");
-        if fs::rename(&self.path, &older).is_ok() {
+    fn with_suffix(&self, suffix: &str) -> PathBuf {
+        let mut path = self.path.clone();
+        path.as_mut_os_string().push(suffix);
+        path
+    }
+
+    /// Whether another program has written `FILE.1` since the first write, or other files show that one does so.
+    fn has_foreign_archives(&self) -> bool {
+        let older = FileVersion::of(&self.with_suffix(OLDER));
+        // An operator who empties the file to free the disk has not made an archive.
+        let is_replaced = older.bytes > 0 && Some(older) != self.known_older;
+        let signs = [".2", ".2.gz", ".2.bz2", ".2.xz", ".2.zst", OVERFLOW];
+        is_replaced || signs.iter().any(|suffix| self.with_suffix(suffix).exists())
+    }
+
+    fn rotate(&mut self) -> io::Result<()> {
+        if self.has_foreign_archives() {
+            return self.move_lines_to(&self.with_suffix(OVERFLOW));
+        }
+        let older = self.with_suffix(OLDER);
+        let moved = self.move_lines_to(&older);
+        self.known_older = Some(FileVersion::of(&older));
+        moved
+    }
+
+    fn move_lines_to(&self, older: &Path) -> io::Result<()> {
+        if fs::rename(&self.path, older).is_ok() {
             // After an error, as on a full disk, a copy would fail too, and the older lines would be lost.
-            let has_lost_group = matches!(self.create_like(&older), Ok(false));
-            if !has_lost_group || fs::rename(&older, &self.path).is_err() {
+            let has_lost_group = matches!(self.create_like(older), Ok(false));
+            if !has_lost_group || fs::rename(older, &self.path).is_err() {
                 return Ok(());
             }
         }
@@ -68,7 +120,7 @@ impl LogFile {
         // rename.
         let mut current = self.open_to_shorten()?;
         // The newest lines matter most, so the file is emptied even without a copy.
-        let _ = open_or_create(&older, OpenOptions::new().write(true).truncate(true))
+        let _ = open_or_create(older, OpenOptions::new().write(true).truncate(true))
             .and_then(|mut older| io::copy(&mut current, &mut older));
         current.set_len(0)
     }
@@ -79,6 +131,9 @@ impl Write for LogFile {
         let added = lines.len() as u64;
         if added > self.bytes_max {
             return Err(ErrorKind::FileTooLarge.into());
+        }
+        if self.known_older.is_none() {
+            self.known_older = Some(FileVersion::of(&self.with_suffix(OLDER)));
         }
         let is_unchanged = |size| fs::metadata(&self.path).is_ok_and(|found| found.len() == size);
         let (mut file, mut size) = match self.open.take() {
@@ -151,6 +206,25 @@ mod tests {
         for file in [path, older] {
             assert_eq!(file.metadata().unwrap().permissions().mode() & 0o077, 0);
         }
+    }
+
+    #[test]
+    fn the_archives_of_another_program_are_kept() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = |name: &str| dir.path().join(name);
+        let mut log = LogFile::new(file("log"), 4);
+        write(&mut log, &["a\n"]);
+        fs::rename(file("log"), file("log.1")).unwrap();
+        write(&mut log, &["b\n", "c\n", "d\n", "e\n", "f\n"]);
+        let contents = || ["log.1", "log.overflow", "log"].map(|name| read(file(name)));
+        assert_eq!(contents(), ["a\n", "d\ne\n", "f\n"]);
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 3);
+
+        // After a restart, only the second archive shows that `log.1` is not the node's own.
+        fs::remove_file(file("log.overflow")).unwrap();
+        fs::write(file("log.2.gz"), "").unwrap();
+        write(&mut LogFile::new(file("log"), 4), &["g\n", "h\n"]);
+        assert_eq!(contents(), ["a\n", "f\ng\n", "h\n"]);
     }
 
     #[test]
