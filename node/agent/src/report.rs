@@ -8,7 +8,7 @@ use mesh_config::api::admin_api::{
 };
 use mesh_config::{DenyEntry, InvalidDenyEntry};
 use mesh_link::denied::{self, AddEntryError};
-use mesh_link::observe::problems::{expiring_certificates, slow_readers};
+use mesh_link::observe::problems::{dropped_log_lines, expiring_certificates, slow_readers};
 use mesh_proto::pool::Failover;
 use mesh_proto::transport_selection::PacketTransport;
 
@@ -149,6 +149,7 @@ impl AgentReporter {
         problems.extend(connections.iter().find_map(|it| it.clones.problem()));
         problems.extend(health::problem(&context.serve.health));
         problems.extend(slow_readers(&context.pool.budget));
+        problems.extend(dropped_log_lines());
         let lifetimes = context.pool.node_metrics.certificate_lifetimes();
         problems.extend(expiring_certificates(
             &lifetimes,

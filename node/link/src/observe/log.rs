@@ -14,6 +14,7 @@ use std::time::Duration;
 use mesh_config::api::admin_api::LogLevel;
 use mesh_config::{InvalidFilter, LogConfig, LogFormat, log_filter, log_filter_with_audit};
 use mesh_io::tasks::sleep_until;
+use parking_lot::Mutex;
 use prometheus::IntCounter;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -32,6 +33,9 @@ use crate::observe::metrics::MetricsError;
 
 /// The target that operators name in `log.level`.
 const LOG_TARGET: &str = "node::log";
+
+/// When a line was last dropped.
+static LAST_DROP: Mutex<Option<Instant>> = Mutex::new(None);
 
 /// The log of this process.
 #[derive(Debug, Clone)]
@@ -56,8 +60,14 @@ pub(crate) fn dropped_lines() -> Result<IntCounter, MetricsError> {
     Ok(LINES.get_or_init(|| lines).clone())
 }
 
-/// Adds to `dropped_lines`.
+/// Returns when a line was last dropped.
+pub(crate) fn last_drop() -> Option<Instant> {
+    *LAST_DROP.lock()
+}
+
+/// Adds to `dropped_lines`, and records the time.
 pub fn count_dropped_lines(lines: u64) {
+    *LAST_DROP.lock() = Some(Instant::now());
     if let Ok(counter) = dropped_lines() {
         counter.inc_by(lines);
     }

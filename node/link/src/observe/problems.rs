@@ -19,6 +19,7 @@ use mesh_quic::stall::StallBudget;
 use prometheus::{IntGaugeVec, Registry};
 use tokio::time::Instant;
 
+use super::log;
 use super::metrics::catalog::PROBLEMS;
 use crate::observe::metrics::{MetricsError, gauge_value};
 
@@ -42,6 +43,9 @@ const LOGGED: [KnownKind; 3] = [
     KnownKind::AgentCertificates,
     KnownKind::Generation,
 ];
+
+/// How long a dropped line of the log is a problem.
+const DROPPED_LINE_AGE_MAX: Duration = Duration::from_secs(300);
 
 /// Errors of a rejected config that its problem names.
 const ERRORS_MAX: usize = 3;
@@ -287,6 +291,17 @@ pub fn slow_readers(budget: &StallBudget) -> Option<Problem> {
     ))
 }
 
+/// Returns the problem if this process has dropped lines of its log recently.
+pub fn dropped_log_lines() -> Option<Problem> {
+    (log::last_drop()?.elapsed() < DROPPED_LINE_AGE_MAX).then(|| {
+        Problem::new(
+            KnownKind::LogDropped,
+            "lines of the log were dropped in the last five minutes".into(),
+            "check the free space and the permissions of log.file, or the program that reads standard error".into(),
+        )
+    })
+}
+
 /// Registers `mesh_problems`, with a series for each kind.
 pub fn gauge(registry: &Registry) -> Result<IntGaugeVec, MetricsError> {
     PROBLEMS.register(registry)
@@ -418,6 +433,16 @@ mod tests {
         let problems = reload.problems();
         assert!(problems[0].is(KnownKind::Config));
         assert!(problems[1].what.ends_with("k8, k9 and 2 more"));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_dropped_line_is_a_problem_for_five_minutes() {
+        assert_eq!(dropped_log_lines(), None);
+        log::count_dropped_lines(1);
+        tokio::time::advance(Duration::from_secs(299)).await;
+        assert!(dropped_log_lines().is_some_and(|problem| problem.is(KnownKind::LogDropped)));
+        tokio::time::advance(Duration::from_secs(1)).await;
+        assert_eq!(dropped_log_lines(), None);
     }
 
     #[test]

@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use mesh_config::api::admin_api::{KnownKind, Problem};
 use mesh_config::api::expiry::Lifetime;
-use mesh_link::observe::problems::{expiring_certificates, listed, slow_readers};
+use mesh_link::observe::problems::{
+    dropped_log_lines, expiring_certificates, listed, slow_readers,
+};
 use mesh_proto::Generation;
 use mesh_proto::membership::KnownMember;
 use mesh_proto::name::{AgentName, Group, NodeName};
@@ -81,6 +83,7 @@ impl ProxyReporter {
         problems.extend(faults.iter().map(SiteFaults::problem));
         problems.extend(self.health_checks_problem());
         problems.extend(slow_readers(&self.router.budget));
+        problems.extend(dropped_log_lines());
         problems.extend(self.acme.problems());
         problems.extend(expiring_certificates(
             &self.env.node_metrics.certificate_lifetimes(),

@@ -65,6 +65,8 @@ kinds! {
     AcmeLimit = "acme_limit", Proxy;
     /// Streams of [slow readers](performance.md#slow-readers) were reset in the last five minutes.
     SlowReaders = "slow_readers", Both;
+    /// Log lines were [dropped](logs.md#formats) in the last five minutes.
+    LogDropped = "log_dropped", Both;
     /// Services fail their [health checks](http.md#health-checks), or the identity provider [rejects the client
     /// secret](../guides/sso.md#if-it-does-not-work). The agent shows the error.
     HealthChecks = "health_checks", Both;
