@@ -118,8 +118,7 @@ async fn stream(
     let dial = &served.dial;
     let protocol = served.kind.protocol();
     let mut access = AccessEntry {
-        agent: &context.pool.name,
-        cluster: &context.pool.cluster,
+        pool: &context.pool,
         proxy: &connection.proxy,
         dial,
         protocol,

@@ -330,6 +330,8 @@ impl Proxy {
         // From here on, reloads start no ingress.
         let mut ingress_tasks =
             std::mem::replace(&mut self.ingresses.lock().tasks, Tasks::new("ingress"));
+        // If this future is dropped, the connections of those tasks must already see that the proxy has cut them.
+        let _cut = self.lifecycle.cut.clone().drop_guard();
         let listeners_done = tokio::time::timeout_at(until, async {
             // The only proxy has waited for all work, so its other clients are in a handshake, or are being refused.
             let grace = (stop == Stop::Alone).then(|| Instant::now() + REFUSAL_GRACE);

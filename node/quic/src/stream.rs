@@ -55,12 +55,16 @@ pub enum StreamError {
 }
 
 impl StreamError {
+    /// The [cause](Self::cause) of a lost connection. A node also logs it for the streams that its own shutdown ends.
+    #[doc(hidden)]
+    pub const LOST: &'static str = "lost";
+
     /// Returns the name of the cause for logs.
     #[must_use]
     pub fn cause(&self) -> &'static str {
         match self {
             Self::Reset(code) => known(*code).map_or("reset", ResetCode::as_str),
-            Self::ConnectionLost(_) => "lost",
+            Self::ConnectionLost(_) => Self::LOST,
             Self::Stalled => "stalled",
             Self::Closed => "closed",
         }

@@ -17,7 +17,7 @@ use mesh_harness::services::{Service, echoes};
 use mesh_harness::{Result, probe, web};
 use serde_json::Value;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpStream;
+use tokio::net::{TcpListener, TcpStream};
 
 /// Returns the lines of a log, each of which must be a JSON object.
 fn json(process: &Process) -> Result<Vec<Value>> {
@@ -149,6 +149,44 @@ async fn json_lines_and_no_secrets() -> Result {
         let log = node.log();
         for secret in &secrets {
             ensure!(!log.contains(secret.as_str()), "`{secret}` was logged");
+        }
+    }
+    Ok(())
+}
+
+/// An upgraded connection is logged as cut when the drain deadline ends it, and when a second signal does.
+#[tokio::test]
+async fn connections_that_a_shutdown_ends_are_logged_as_cut() -> Result {
+    const UPGRADE: &str = "Connection: upgrade\r\nUpgrade: echo\r\n\r\n";
+    for (deadline, has_second_signal) in [("1s", false), ("10m", true)] {
+        let fleet = Fleet::new(1, 1)?;
+        let mut proxy = fleet.spawn("proxy", &proxy_config(&fleet, "0s", deadline, ""))?;
+        proxy.wait_for_log("proxy started")?;
+        let _agent = fleet.spawn("agent", &agent_config(&fleet, ""))?;
+        proxy.wait_for_log("agent connected")?;
+
+        let listener = TcpListener::bind("127.0.0.1:0").await?;
+        let ingress = fleet.proxies[0].http;
+        let path = format!("/client/a1/http/{}/", listener.local_addr()?);
+        let request = format!("GET {path} HTTP/1.1\r\nHost: {ingress}\r\n{UPGRADE}");
+        let mut client = TcpStream::connect(ingress).await?;
+        client.write_all(request.as_bytes()).await?;
+        let (mut target, _) = tokio::time::timeout(probe::PATIENCE, listener.accept()).await??;
+        target.read_u8().await?;
+        let response = format!("HTTP/1.1 101 Switching Protocols\r\n{UPGRADE}");
+        target.write_all(response.as_bytes()).await?;
+        client.read_u8().await?;
+
+        proxy.signal("TERM")?;
+        if has_second_signal {
+            proxy.wait_for_log("shutting down")?;
+            proxy.signal("TERM")?;
+        }
+        proxy.wait()?;
+        let log = proxy.log();
+        for kind in [r#"kind="http""#, r#"kind="dial""#] {
+            let is_cut = |line: &str| line.contains(kind) && line.contains(r#"cut="lost""#);
+            ensure!(log.lines().any(is_cut), "{kind}: {log}");
         }
     }
     Ok(())

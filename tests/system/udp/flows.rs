@@ -161,6 +161,9 @@ fn an_idle_flow_delays_no_drain() -> Result {
         client.exchange(b"ping", port, &target)?;
         chain.nodes[node].signal("TERM")?;
         assert!(chain.nodes[node].wait()?.success());
+        // The neighbours of the proxy in the middle can end the flow before it does.
+        let log = chain.nodes[node].log();
+        assert!(node == 1 || log.contains(r#"cut="lost""#), "{log}");
     }
     Ok(())
 }

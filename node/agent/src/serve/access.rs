@@ -10,7 +10,9 @@ use std::sync::Arc;
 
 use mesh_io::clock::whole_ms;
 use mesh_link::observe::metrics::{StreamMeter, StreamTotals};
+use mesh_link::quic::StreamError;
 use mesh_link::revocation;
+use mesh_pool::PoolContext;
 use mesh_proto::name::{Cluster, NodeName};
 use mesh_proto::target::IpProtocol;
 use mesh_proto::wire::{Dial, Refused};
@@ -22,8 +24,7 @@ use tokio::time::Instant;
 /// meter, dropping it writes the line. Each dial is therefore logged exactly once, even if its task is cancelled.
 #[derive(Debug)]
 pub(super) struct AccessEntry<'a> {
-    pub(super) agent: &'a NodeName,
-    pub(super) cluster: &'a Cluster,
+    pub(super) pool: &'a PoolContext,
     /// The proxy from which the dial arrived.
     pub(super) proxy: &'a NodeName,
     pub(super) dial: &'a Dial,
@@ -39,7 +40,9 @@ pub(super) struct AccessEntry<'a> {
 impl Drop for AccessEntry<'_> {
     fn drop(&mut self) {
         if let Some(meter) = &self.meter {
-            self.log(meter.totals(), None);
+            let mut totals = meter.totals();
+            totals.cut = totals.cut.or_else(|| self.shutdown_cause());
+            self.log(totals, None);
         }
     }
 }
@@ -54,6 +57,14 @@ impl AccessEntry<'_> {
         }
     }
 
+    /// Returns the `cut` of a stream that ends now, if the agent's shutdown ends it. A drain ends UDP flows from its
+    /// start, and the others at its end.
+    fn shutdown_cause(&self) -> Option<&'static str> {
+        let is_drained_flow =
+            self.protocol == IpProtocol::Udp && self.pool.leaving.borrow().is_some();
+        (is_drained_flow || self.pool.cut.is_cancelled()).then_some(StreamError::LOST)
+    }
+
     /// Writes the line. For a resumable stream, `resumptions` is how often it has continued on a new path.
     pub(super) fn log(&self, totals: StreamTotals, resumptions: Option<u64>) {
         let (result, why) = match &self.result {
@@ -64,7 +75,7 @@ impl AccessEntry<'_> {
         tracing::info!(
             target: "access",
             kind = "served",
-            agent = %self.agent,
+            agent = %self.pool.name,
             proxy = %self.proxy,
             target = %self.protocol.to(&self.dial.target),
             principal = %self.dial.principal,
@@ -78,7 +89,7 @@ impl AccessEntry<'_> {
             resumptions,
             // Proxies of earlier versions send no trace.
             trace = self.dial.trace.as_ref().map(|trace| tracing::field::display(trace.id())),
-            agent_fqdn = %format_args!("{}.{}", self.agent, self.cluster),
+            agent_fqdn = %format_args!("{}.{}", self.pool.name, self.pool.cluster),
             // Who has requested the dial, if it is only a test dial of `mesh explain`.
             probe_by = self.dial.probe_by(),
             // The principal's groups.

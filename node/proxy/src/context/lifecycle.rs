@@ -9,7 +9,9 @@ use mesh_io::changes::Changes;
 use mesh_io::clock::whole_ms;
 use mesh_io::http::connection::ConnectionState;
 use mesh_link::drain::DrainGate;
+use mesh_link::quic::StreamError;
 use mesh_proto::drain::Stop;
+use mesh_proto::target::IpProtocol;
 use mesh_proto::wire::{Draining, ProxyFrame};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -208,6 +210,13 @@ impl Lifecycle {
         if stop == Stop::Alone {
             self.cut_flows.cancel();
         }
+    }
+
+    /// Returns the `cut` of the access log for a connection that ends now, if the proxy's shutdown ends it. A drain
+    /// ends UDP flows from its start, and the others at its end.
+    pub(crate) fn cut_cause(&self, protocol: IpProtocol) -> Option<&'static str> {
+        let is_drained_flow = protocol == IpProtocol::Udp && self.phase() == Phase::Draining;
+        (is_drained_flow || self.cut.is_cancelled()).then_some(StreamError::LOST)
     }
 
     /// The drain deadline, once the proxy drains.

@@ -96,8 +96,9 @@ impl Router {
         let open = self
             .streams
             .add(request, StreamPath::Direct(peer), meter, None);
+        let lifecycle = self.lifecycle.clone();
         meter.on_end(Box::new(move |totals| {
-            record_end(&open, Path::Local, totals);
+            record_end(&open, Path::Local, totals, &lifecycle);
         }));
     }
 

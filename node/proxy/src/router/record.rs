@@ -25,6 +25,7 @@ use tokio::time::Instant;
 use super::stream::open::StreamGuard;
 use super::{DialRequest, FailedDial, Refusal, Router};
 use crate::access_log::FullName;
+use crate::context::lifecycle::Lifecycle;
 use crate::context::metrics::Path;
 
 impl Router {
@@ -100,15 +101,26 @@ impl Router {
 }
 
 /// Counts and logs the end of a stream.
-pub(super) fn record_end(open: &StreamGuard, path: Path, totals: &StreamTotals) {
+pub(super) fn record_end(
+    open: &StreamGuard,
+    path: Path,
+    totals: &StreamTotals,
+    lifecycle: &Lifecycle,
+) {
     open.close(totals);
+    let totals = StreamTotals {
+        cut: totals
+            .cut
+            .or_else(|| lifecycle.cut_cause(open.request.protocol)),
+        ..*totals
+    };
     log_dial(
         &open.request,
         open.cluster(),
         path,
         None,
         open.since,
-        totals,
+        &totals,
     );
 }
 

@@ -327,8 +327,7 @@ impl Drop for ServedStream {
     fn drop(&mut self) {
         self.context.resumable.remove(&self.entry);
         let access = AccessEntry {
-            agent: &self.context.pool.name,
-            cluster: &self.context.pool.cluster,
+            pool: &self.context.pool,
             proxy: &self.first_proxy,
             dial: &self.entry.dial.dial,
             protocol: IpProtocol::Tcp,

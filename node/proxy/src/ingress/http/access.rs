@@ -20,7 +20,7 @@ use mesh_proto::actor::Actor;
 use mesh_proto::name::AgentRef;
 use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
-use mesh_proto::target::Target;
+use mesh_proto::target::{IpProtocol, Target};
 use mesh_proto::wire::TraceContext;
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -421,6 +421,11 @@ impl Drop for AccessLogEntry {
         let is_abandoned = self.connection.is_abandoned();
         if is_abandoned {
             self.cut("abandoned");
+        }
+        if !self.complete.load(Ordering::Relaxed)
+            && let Some(cause) = self.ingress.context.lifecycle.cut_cause(IpProtocol::Tcp)
+        {
+            self.cut(cause);
         }
         if status == 0
             && !self.is_revoked()

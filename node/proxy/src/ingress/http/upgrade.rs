@@ -8,6 +8,7 @@ use hyper::upgrade::OnUpgrade;
 use mesh_io::forward;
 use mesh_io::http::connection::ConnectionState;
 use mesh_io::http::upgrade::{target_stream, user_socket};
+use mesh_link::quic::StreamError;
 
 use super::access::AccessLogEntry;
 use super::upstream::Transport;
@@ -54,6 +55,9 @@ impl Upgrade {
         match result {
             Ok(()) => self.access.response_ended(),
             Err(error) => {
+                if let Some(broken) = StreamError::find_in(&error) {
+                    self.access.cut(broken.cause());
+                }
                 tracing::debug!(target: LOG_TARGET, %error, "an upgraded connection failed");
             }
         }

@@ -219,9 +219,10 @@ impl NextHop {
             .streams
             .add(request, self.stream_path(), &meter, Some(slot));
         let path = self.path();
+        let lifecycle = router.lifecycle.clone();
         meter.on_end(Box::new(move |totals| {
             drop(in_use);
-            record_end(&open, path, totals);
+            record_end(&open, path, totals, &lifecycle);
         }));
         Ok(Stream::Tunnel(stream))
     }
