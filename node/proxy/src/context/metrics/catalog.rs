@@ -372,7 +372,8 @@ metrics! {
     .labels(&[Label::open("listen")])
     .role("proxy, if any");
 
-    /// Open connections and UDP flows to targets, as `mesh streams` lists them.
+    /// Open connections and UDP flows to targets, as `mesh streams` lists them. Dials that peers have forwarded count
+    /// too, so a sum over proxies has them twice.
     DIALS_OPEN: IntGauge = Declaration::new(
         "mesh_dials_open",
         "Open connections and UDP flows to targets, as `mesh streams` lists them.",
