@@ -12,7 +12,8 @@ fn a_check_sends_its_host_and_accepts_its_statuses() -> Result {
     let dir = mesh.dir().display();
     let server = format!(
         "listen {secure} ssl; ssl_certificate {dir}/web.pem; ssl_certificate_key {dir}/web.key;\n\
-         location = /host {{ if ($http_host = shop.test:8443) {{ return 401; }} return 400; }}\n\
+         location = /host {{ if ($http_accept != '*/*') {{ return 403; }}\n\
+         if ($http_host = shop.test:8443) {{ return 401; }} return 400; }}\n\
          location = /name {{ if ($ssl_server_name = shop.test) {{ return 302 /; }} return 400; }}"
     );
     let nginx = Nginx::start("", "", &server)?;

@@ -229,6 +229,7 @@ async fn check(
     let request = Request::get(&http.path)
         .header(header::HOST, &host)
         .header(header::USER_AGENT, "mesh-health-check")
+        .header(header::ACCEPT, "*/*")
         .header(header::CONNECTION, "close")
         .body(Full::default())?;
 
