@@ -184,6 +184,16 @@ impl Agent {
         );
         let mut pool_task = Tasks::new("connection pool");
         let maintain = mesh_pool::run(context.pool.clone(), context.serve.clone(), parts.shards);
+        let checks = context.serve.health.clone();
+        let mut leaving = context.pool.leaving.subscribe();
+        let maintain = async move {
+            tokio::select! {
+                biased;
+                () = health::first_results(&checks) => {}
+                _ = leaving.wait_for(Option::is_some) => {}
+            }
+            Box::pin(maintain).await;
+        };
         pool_task.spawn_on(maintain, &first);
         tracing::info!(
             target: LOG_TARGET,

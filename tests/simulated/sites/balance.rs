@@ -11,7 +11,8 @@ use http_body_util::{BodyExt as _, Empty};
 use hyper_util::rt::TokioIo;
 use mesh_harness::Result;
 use mesh_harness::fleet::service;
-use mesh_harness::sim::{Fleet, Link, Running, Service, World, echoes, run, settings};
+use mesh_harness::sim::{Fleet, Link, NodeId, Running, Service, World, echoes, run, settings};
+use node::config::AgentConfig;
 use node::proxy::Phase;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
@@ -271,6 +272,65 @@ fn a_service_that_hangs_fails_its_check() -> Result {
         world.run_for(SECOND).await;
         assert!(healthy.stats.open() >= 20);
         Ok(())
+    })
+}
+
+/// Starts an agent at the first proxy. Its checked service has its own host, so that it listens before the first check.
+async fn start_replica(
+    world: &mut World,
+    site: &Balanced,
+    name: &str,
+    backend: &Running,
+) -> Result<NodeId> {
+    const CONFIG: &str = "role = 'agent'\n[agent]\nproxies = ['proxy:7443']\n\
+                          [[service]]\nname = 'echo'\naddress = '127.0.0.1:7'\ncheck = '/healthz'";
+    let of_agent = settings(world, Kind::Agent, CONFIG)?;
+    let credentials = world.pki().issue(Kind::Agent, name)?;
+    let proxy = world.quic_addr(site.fleet.proxies[0]).to_string();
+    let started = world
+        .start_agents_with(1, &mut |_, plan| {
+            let quic = plan.config.common.quic.clone();
+            plan.config = AgentConfig::new(credentials.clone(), vec![proxy.clone()]);
+            plan.config.common.quic = quic;
+            plan.config.connection_count = Some(1);
+            plan.config.services = vec![service("echo", backend.rule().parse()?)?];
+            plan.settings = of_agent.clone();
+            plan.allow(&[backend.rule()])
+        })
+        .await?;
+    Ok(started[0])
+}
+
+/// Starts the agent `name`, whose checks hang, beside the healthy agent `a-8`, and then connects clients.
+async fn cold_replica_gets_no_client(world: &mut World, name: &str) -> Result {
+    let site = Balanced::start(world, 0, "", "").await?;
+    let host = world.net().add_host("services");
+    let healthy = world.serve(host, 7, Service::HttpEcho)?;
+    let cold = world.serve(host, 8, Service::Silent)?;
+    let first = start_replica(world, &site, "a-8", &healthy).await?;
+    world.run_for(2 * SECOND).await;
+    assert_eq!(world.connections(first), 1);
+
+    let second = start_replica(world, &site, name, &cold).await?;
+    world.run_for(4 * SECOND).await;
+    assert_eq!(world.connections(second), 0, "its first check still runs");
+    world.run_for(3 * SECOND).await;
+    assert_eq!(world.connections(second), 1);
+
+    let mut open = Vec::new();
+    for proxy in [0, 1].repeat(25) {
+        let ingress = site.ingress(world, proxy);
+        open.push(world.connect(site.fleet.client, ingress).await?);
+    }
+    world.run_for(SECOND).await;
+    assert_eq!(healthy.stats.open(), open.len());
+    Ok(())
+}
+
+#[test]
+fn an_agent_connects_after_its_first_check() -> Result {
+    run("an_agent_connects_after_its_first_check", async |world| {
+        cold_replica_gets_no_client(world, "a-9").await
     })
 }
 

@@ -5,10 +5,11 @@
 //!
 //! The agent starts [`run`] as a background task, and [`Schedule`] decides when each check is due. The names of the
 //! failing services are published in [`HealthChecks`], from which the agent's connections report them to their proxies.
+//! The agent waits for the [`first_results`] before it connects, so that a cold or broken service gets no clients.
 
 mod schedule;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -34,6 +35,7 @@ use parking_lot::Mutex;
 use rustls_pki_types::ServerName;
 use tokio::time::Instant;
 use tokio_rustls::TlsConnector;
+use tokio_util::sync::CancellationToken;
 
 use self::schedule::Schedule;
 
@@ -44,6 +46,9 @@ const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The limit for one check.
 const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The longest wait for the first results. It allows for one check that hangs, and for its report.
+const FIRST_RESULTS_MAX: Duration = TIMEOUT.saturating_add(Duration::from_secs(1));
 
 /// The most bytes of a response body that are read.
 const BODY_BYTES_MAX: usize = 64 << 10;
@@ -58,6 +63,8 @@ pub(crate) struct HealthChecks {
     pub(crate) errors: Mutex<BTreeMap<ServiceName, String>>,
     /// The names in `errors`, as they were last reported to the proxies.
     pub(super) failing: Live<Vec<ServiceName>>,
+    /// Cancelled once `failing` has a result for each service that the agent had at its start.
+    has_results: CancellationToken,
     /// The errors of the built-in services, with which an agent signs certificates. They check themselves, and [`run`]
     /// copies their errors to `errors`.
     built_in: Arc<Live<BTreeMap<ServiceName, String>>>,
@@ -77,12 +84,20 @@ impl HealthChecks {
         Self {
             errors: Mutex::default(),
             failing: Live::new(Vec::new()),
+            has_results: CancellationToken::new(),
             built_in,
             config: pool.config.clone(),
             network: pool.network.clone(),
             attempts: AttemptLimits::default(),
             metrics: pool.metrics.clone(),
         }
+    }
+}
+
+/// Completes when each service has had its first check, or after [`FIRST_RESULTS_MAX`].
+pub(crate) async fn first_results(health: &HealthChecks) {
+    if !health.config.now().checks.is_empty() {
+        let _ = tokio::time::timeout(FIRST_RESULTS_MAX, health.has_results.cancelled()).await;
     }
 }
 
@@ -95,11 +110,13 @@ pub(crate) async fn run(health: Arc<HealthChecks>) {
     let mut running = FuturesUnordered::new();
     let errors = &health.errors;
     let mut next_report = Instant::now();
+    let mut unchecked: BTreeSet<_> = configured_checks(health).into_keys().collect();
     loop {
         // Each round of this loop applies the current config. The inner loop runs the checks until the config or the
         // errors of the built-in services change.
         config_changes.mark_unchanged();
         let checks = configured_checks(health);
+        unchecked.retain(|name| checks.contains_key(name));
         schedule.set_services(checks.keys(), Instant::now());
         {
             let built_in = health.built_in.now();
@@ -124,6 +141,9 @@ pub(crate) async fn run(health: Arc<HealthChecks>) {
 
             // A report is due if the failing services differ from those that were last reported.
             let has_changed = !health.failing.now().iter().eq(errors.lock().keys());
+            if unchecked.is_empty() && !has_changed {
+                health.has_results.cancel();
+            }
             tokio::select! {
                 biased;
                 () = config_changes.changed() => break,
@@ -138,6 +158,7 @@ pub(crate) async fn run(health: Arc<HealthChecks>) {
                     // The result counts only if no reload has changed the service or its check meanwhile.
                     if checks.get(&name) == Some(&checked) {
                         schedule.finish(&name, Instant::now());
+                        unchecked.remove(&name);
                         record(health, &name, result);
                     } else {
                         schedule.repeat(&name, Instant::now());
