@@ -10,6 +10,8 @@
 //! whether they hold the agent. If a hop was [silent](mesh_proto::silence) (open, but not answering), it waits for one
 //! that is not, and starts again.
 //!
+//! An older process comes first if it passes the health check of the dialled service, and the newest one does not.
+//!
 //! A dial that a peer has forwarded goes only to a connection here, so no dial can loop. A dial for another cluster
 //! goes to a connection of that cluster in the same way, and may take one more hop there; that cluster does not forward
 //! it to a third one.
@@ -52,7 +54,7 @@ use mesh_link::quic::stall::StallBudget;
 use mesh_proto::diagnosis::received;
 use mesh_proto::name::{AgentName, AgentRef, Cluster};
 use mesh_proto::refusal::Reason;
-use mesh_proto::target::IpProtocol;
+use mesh_proto::target::{IpProtocol, Target};
 use tokio::time::Instant;
 
 use self::balance::candidates::Chooser;
@@ -84,6 +86,7 @@ use crate::context::lifecycle::{Lifecycle, Phase};
 use crate::context::metrics::Path;
 use crate::context::settings::ProxySettings;
 use crate::directory::AgentDirectory;
+use crate::directory::agent_connection::prefer_passing;
 use crate::directory::members::SharedMembership;
 use crate::directory::peer_links::PeerLinks;
 
@@ -387,7 +390,10 @@ impl Router {
         }
         loop {
             match scope {
-                SearchScope::Here => search.try_hops(self.hops(name, scope)).await,
+                SearchScope::Here => {
+                    let hops = self.hops(name, scope, Some(&request.target));
+                    search.try_hops(hops).await;
+                }
                 SearchScope::Mesh => self.search_mesh(&mut search, name, request).await,
             }
             if !search.next_round().await {
@@ -396,12 +402,15 @@ impl Router {
         }
     }
 
-    /// Returns the known hops towards an agent, in the order in which to try them.
+    /// Returns the known hops towards an agent, in the order in which to try them for `target`.
     ///
     /// The *last resorts* at the end are the connections here of processes that are about to leave.
-    fn hops(&self, name: &AgentName, scope: SearchScope) -> Vec<NextHop> {
+    fn hops(&self, name: &AgentName, scope: SearchScope, target: Option<&Target>) -> Vec<NextHop> {
         let connections = &self.directory.connections;
-        let live = connections.live(name);
+        let mut live = connections.live(name);
+        if let Some(target) = target {
+            prefer_passing(&mut live, target);
+        }
         let mut hops: Vec<_> = live.into_iter().map(NextHop::Agent).collect();
         if scope == SearchScope::Mesh {
             hops.extend(self.claimants(name).into_iter().map(NextHop::Peer));
@@ -422,7 +431,8 @@ impl Router {
         name: &AgentName,
         request: &DialRequest,
     ) {
-        search.try_hops(self.hops(name, SearchScope::Mesh)).await;
+        let hops = self.hops(name, SearchScope::Mesh, Some(&request.target));
+        search.try_hops(hops).await;
 
         // A peer does not claim an agent that has just connected or is about to leave.
         while search.is_missing() {

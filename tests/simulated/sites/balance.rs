@@ -334,6 +334,14 @@ fn an_agent_connects_after_its_first_check() -> Result {
     })
 }
 
+#[test]
+fn an_older_process_serves_while_the_newest_fails_its_check() -> Result {
+    let name = "an_older_process_serves_while_the_newest_fails_its_check";
+    run(name, async |world| {
+        cold_replica_gets_no_client(world, "a-8").await
+    })
+}
+
 /// A load balancer without health checks sends visitors to a proxy as soon as it listens.
 #[test]
 fn a_joining_proxy_holds_dials_until_it_knows_an_agent() -> Result {

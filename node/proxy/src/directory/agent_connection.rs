@@ -157,6 +157,14 @@ impl AgentConnection {
         failing.iter().any(|(service, _)| service == name)
     }
 
+    /// Whether this connection can take the dials of a service that fails its check at a newer process.
+    pub(crate) fn can_stand_in(&self, service: &ServiceName) -> bool {
+        self.is_live()
+            && !self.quic.is_silent()
+            && self.offers(service)
+            && !self.fails_check(service)
+    }
+
     /// The services that fail their health checks.
     pub(crate) fn failing(&self) -> Vec<ServiceName> {
         let failing = self.failing.lock();
@@ -271,6 +279,18 @@ impl AgentConnection {
     /// Whether the agent is about to leave, but still accepts dials. A closed tracker means that it accepts none.
     fn is_last_resort(&self) -> bool {
         self.is_leaving() && !self.unanswered_dials.is_closed() && self.quic.is_open()
+    }
+}
+
+/// Orders an agent's `connections` for a dial to `target`. If that is a service which fails its check at the first one,
+/// the first that [can stand in](AgentConnection::can_stand_in) moves to the front.
+pub(crate) fn prefer_passing(connections: &mut [Arc<AgentConnection>], target: &Target) {
+    if let Target::Service(service) = target
+        && let [first, others @ ..] = &*connections
+        && let Some(index) = others.iter().position(|other| other.can_stand_in(service))
+        && first.fails_check(service)
+    {
+        connections[..=index + 1].rotate_right(1);
     }
 }
 

@@ -106,7 +106,7 @@ impl Router {
     /// The embedding application calls this through its proxy, to wait for an agent before it dials.
     pub(crate) async fn wait_for(&self, agent: &AgentRef) {
         let is_reachable = |name| {
-            let hops = self.hops(&name, SearchScope::Mesh);
+            let hops = self.hops(&name, SearchScope::Mesh, None);
             hops.iter().any(|hop| !hop.is_silent(&name))
         };
         while !self

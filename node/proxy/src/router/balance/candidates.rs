@@ -22,6 +22,7 @@ use rand::Rng as _;
 use rand::rngs::StdRng;
 use tokio::time::Instant;
 
+use crate::directory::agent_connection::prefer_passing;
 use crate::router::Router;
 
 /// The maximum number of candidates of a pattern.
@@ -305,7 +306,8 @@ impl Router {
     /// The condition without pauses. Missing services are known only for agents that have a connection here.
     pub(crate) fn reported_condition(&self, agent: &NodeName, target: &Target) -> Condition {
         let name = AgentName::from(agent);
-        let connections = self.directory.connections.reachable(&name);
+        let mut connections = self.directory.connections.reachable(&name);
+        prefer_passing(&mut connections, target);
         // The first connection here is the one that a dial would try first.
         match (connections.first(), target) {
             (Some(connection), Target::Service(service)) if !connection.offers(service) => {

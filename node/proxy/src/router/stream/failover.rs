@@ -153,7 +153,7 @@ impl Router {
         request: &DialRequest,
         scope: SearchScope,
     ) -> Vec<NextHop> {
-        let mut hops = self.hops(agent, scope);
+        let mut hops = self.hops(agent, scope, Some(&request.target));
         hops.retain(|hop| !hop.is_silent(agent));
         if let Some(instance) = instance(agent, request) {
             let at_peers = self.directory.routes_of(agent).instances(agent);
