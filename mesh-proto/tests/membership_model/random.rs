@@ -101,8 +101,8 @@ fn apply(world: &mut World, op: &Op) {
     }
 }
 
-/// Applies the operations, then ends all faults and connects each node to its neighbour, as to a configured
-/// peer.
+/// Applies the operations, then ends all faults and connects each node to the previous one with another name, as to a
+/// configured peer. A process of the same name is no peer, and would not introduce it to the mesh.
 fn check(seed: u64, ops: &[Op]) {
     let mut world = World::new(seed);
     world.grow(8);
@@ -115,8 +115,13 @@ fn check(seed: u64, ops: &[Op]) {
     (world.sends_changes, world.sends_deaths) = (true, true);
     for _ in 0..20 {
         let live = world.live();
-        for pair in live.windows(2) {
-            world.connect(pair[0], pair[1]);
+        for (position, &node) in live.iter().enumerate() {
+            let has_other_name = |peer: &&usize| world.nodes[**peer].name != world.nodes[node].name;
+            let (before, after) = live.split_at(position);
+            let Some(&peer) = before.iter().rev().chain(after).find(has_other_name) else {
+                continue;
+            };
+            world.connect(peer, node);
             // Wait for the hellos, before another start of the same name replaces the connection.
             world.run(SECOND / 5);
         }
@@ -139,4 +144,48 @@ proptest! {
     ) {
         check(seed, &ops);
     }
+}
+
+/// The last two processes have the same name and epoch, and no proxy knows the address of the second.
+#[test]
+fn a_restart_that_meets_a_resumed_clone_converges() {
+    use Op::{Block, Clone, Close, Crash, Drain, Freeze, Heal, Loss, Notify, Restart, Run, Split};
+    check(
+        8096,
+        &[
+            Block(3, 6),
+            Restart(2),
+            Restart(4),
+            Heal,
+            Drain(2, false),
+            Clone(4),
+            Run(19328),
+            Freeze(6, 36337),
+            Drain(0, true),
+            Block(1, 0),
+            Run(5170),
+            Crash(4),
+            Run(4096),
+            Drain(3, false),
+            Freeze(5, 74283),
+            Run(15412),
+            Run(7274),
+            Freeze(7, 60579),
+            Notify(true, true),
+            Run(8624),
+            Run(6932),
+            Crash(7),
+            Block(5, 2),
+            Split(1424423845),
+            Crash(2),
+            Block(0, 6),
+            Drain(7, false),
+            Run(18443),
+            Close(7, 6),
+            Block(1, 7),
+            Restart(4),
+            Loss(76),
+            Drain(4, true),
+        ],
+    );
 }
