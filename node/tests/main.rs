@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
 
+mod chart;
 #[allow(deprecated, reason = "checks the released fields of `Loaded`")]
 mod config;
 mod documents;

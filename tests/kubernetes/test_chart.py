@@ -141,12 +141,6 @@ class Chart(unittest.TestCase):
         for alert in alerts:
             self.assertEqual(alert["annotations"]["runbook_url"], f"{page}#{alert['alert'].lower()}")
 
-    def test_clone_without_symbolic_links_installs_no_empty_rules(self):
-        shutil.copytree(DIRECTORY / "deploy/helm", DIRECTORY / "windows")
-        (DIRECTORY / "windows/files/alerts.yml").write_text("../../prometheus/alerts.yml")
-        author.run("helm template mesh windows")
-        self.assertIn("symbolic links", author.attempt(f"helm template mesh windows --set {MONITORING}").stderr)
-
     def test_agrees_with_the_kustomization(self):
         author.run("sed -i 's/# - monitoring/- monitoring/' deploy/kubernetes/kustomization.yaml")
         values = "proxy.replicas=3,proxy.tokensSecret=tokens,proxy.kubectlIngress=true,serviceMonitor.enabled=true"

@@ -19,18 +19,6 @@
 {{- end }}
 {{- end }}
 
-{{/*
-The text of a file in files/. Takes a list of the root context and the path. In the repository these files are symbolic
-links, for which Git on Windows may write one line with the target.
-*/}}
-{{- define "mesh.file" }}
-{{- $text := (first .).Files.Get (last .) }}
-{{- if not (contains "\n" $text) }}
-{{- fail (printf "the chart lacks the content of %s: use the published chart, or a clone with symbolic links" (last .)) }}
-{{- end }}
-{{- $text }}
-{{- end }}
-
 {{- define "mesh.volumes" -}}
 {{ .Values.agent.tap.volumes | default "none" }}
 {{- end }}

@@ -38,7 +38,7 @@ spec:
 {{- end }}
 {{- with .Values.prometheusRule }}
 {{- if .enabled }}
-{{- $rules := include "mesh.file" (list $ "files/alerts.yml") | fromYaml }}
+{{- $rules := $.Files.Get "files/alerts.yml" | fromYaml }}
 {{- $page := .runbookUrl }}
 {{- range $group := $rules.groups }}
 {{- range $group.rules }}
@@ -68,6 +68,6 @@ metadata:
   annotations: {{- toYaml . | nindent 4 }}
   {{- end }}
 data:
-  mesh.json: {{ include "mesh.file" (list $ "files/mesh.json") | fromJson | toRawJson | quote }}
+  mesh.json: {{ $.Files.Get "files/mesh.json" | fromJson | toRawJson | quote }}
 {{- end }}
 {{- end }}
