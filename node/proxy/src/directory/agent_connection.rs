@@ -158,7 +158,7 @@ impl AgentConnection {
     }
 
     /// Whether this connection can take the dials of a service that fails its check at a newer process.
-    pub(crate) fn can_stand_in(&self, service: &ServiceName) -> bool {
+    pub(crate) fn can_take_dials(&self, service: &ServiceName) -> bool {
         self.is_live()
             && !self.quic.is_silent()
             && self.offers(service)
@@ -283,11 +283,13 @@ impl AgentConnection {
 }
 
 /// Orders an agent's `connections` for a dial to `target`. If that is a service which fails its check at the first one,
-/// the first that [can stand in](AgentConnection::can_stand_in) moves to the front.
+/// the first that [can take the dials](AgentConnection::can_take_dials) moves to the front.
 pub(crate) fn prefer_passing(connections: &mut [Arc<AgentConnection>], target: &Target) {
     if let Target::Service(service) = target
         && let [first, others @ ..] = &*connections
-        && let Some(index) = others.iter().position(|other| other.can_stand_in(service))
+        && let Some(index) = others
+            .iter()
+            .position(|other| other.can_take_dials(service))
         && first.fails_check(service)
     {
         connections[..=index + 1].rotate_right(1);

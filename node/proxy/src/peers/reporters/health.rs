@@ -1,7 +1,7 @@
 //! Reports to a peer which services of the agents here fail their health checks, so that it prefers other agents.
 //!
 //! Several processes can be connected under one agent's name, each with its own health. Requests go to the first of
-//! them, so the peer gets the failing services of that one, except those for which another process stands in.
+//! them, so the peer gets the failing services of that one, except those that pass at another process.
 //!
 //! [`super::AgentReporters`] calls [`HealthReporter::changes_of`] at the start of a connection, and when an agent
 //! reports a change. No such call occurs when another process becomes the first, so [`HealthReporter::next`] checks the
@@ -24,7 +24,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 pub(super) struct HealthReporter<'a> {
     connections: &'a AgentConnections,
     /// The agents to check periodically, each with the failing services that the peer last received. That list is empty
-    /// if only a process other than the first has failures, or if another one stands in for the first.
+    /// if only a process other than the first has failures, or if another one takes the dials of the first.
     listed: BTreeMap<AgentName, Vec<ServiceName>>,
     check_at: Instant,
 }
@@ -68,7 +68,7 @@ impl<'a> HealthReporter<'a> {
             .map_or_else(Vec::new, |connection| connection.failing());
         failing.retain(|service| {
             let mut others = connections.iter().skip(1);
-            !others.any(|other| other.can_stand_in(service))
+            !others.any(|other| other.can_take_dials(service))
         });
         let reported = self.listed.remove(&agent).unwrap_or_default();
         // The agent stays listed if only another process has failures, because that process may become the first.
