@@ -106,7 +106,7 @@ pub(crate) fn answer(data: &[u8]) {
 pub(crate) fn agent(data: &[u8]) {
     for frame in frames::<AgentFrame>(data) {
         match frame {
-            AgentFrame::Hello(hello) => _ = black_box(hello.streams_max()),
+            AgentFrame::Hello(hello) => _ = black_box((hello.streams_max(), hello.failing())),
             AgentFrame::Services(services) => _ = black_box(services.failing()),
             AgentFrame::Connections(connections) => {
                 black_box((connections.quality(), connections.has_failed_over()));

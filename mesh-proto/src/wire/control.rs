@@ -73,6 +73,31 @@ impl AgentHello {
     pub fn host(&self) -> Option<String> {
         ext::get(&self.ext, tags::agent_hello::HOST).map(printable_host)
     }
+
+    /// Adds the names of the services that fail their health check.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_failing(mut self, failing: &[ServiceName]) -> Self {
+        set_service_names(&mut self.ext, tags::agent_hello::FAILING, failing);
+        self
+    }
+
+    /// The services that fail their health check. Earlier versions report them only in [`Services`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn failing(&self) -> Vec<ServiceName> {
+        service_names(&self.ext, tags::agent_hello::FAILING)
+    }
+}
+
+fn set_service_names(ext: &mut Ext, tag: u16, names: &[ServiceName]) {
+    ext::set_words(ext, tag, names.iter().map(ServiceName::as_str));
+}
+
+/// Reads at most [`SERVICES_MAX`] names, and skips the invalid ones.
+fn service_names(ext: &Ext, tag: u16) -> Vec<ServiceName> {
+    let names = ext::get_words(ext, tag).take(SERVICES_MAX);
+    names.filter_map(|name| name.parse().ok()).collect()
 }
 
 fn printable_host(bytes: &[u8]) -> String {
@@ -182,19 +207,14 @@ impl Services {
     /// Adds the names of the services that fail their health check.
     #[must_use]
     pub fn with_failing(mut self, failing: &[ServiceName]) -> Self {
-        ext::set_words(
-            &mut self.ext,
-            tags::services::FAILING,
-            failing.iter().map(ServiceName::as_str),
-        );
+        set_service_names(&mut self.ext, tags::services::FAILING, failing);
         self
     }
 
     /// The services that fail their health check: at most [`SERVICES_MAX`]. Invalid names are skipped.
     #[must_use]
     pub fn failing(&self) -> Vec<ServiceName> {
-        let names = ext::get_words(&self.ext, tags::services::FAILING).take(SERVICES_MAX);
-        names.filter_map(|name| name.parse().ok()).collect()
+        service_names(&self.ext, tags::services::FAILING)
     }
 }
 

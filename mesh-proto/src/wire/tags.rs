@@ -229,6 +229,9 @@ tags! {
 
     /// The most streams that the agent accepts on this connection, if it reports them.
     STREAMS_MAX = 3 => with_streams_max, streams_max: u32;
+
+    /// The names of the services that fail their health check.
+    FAILING = 4;
 }
 
 tags! {

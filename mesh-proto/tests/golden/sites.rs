@@ -35,6 +35,24 @@ fn hello_of_a_share() {
 }
 
 #[test]
+fn hello_with_failing_services() {
+    let healthy = AgentHello {
+        instance: [0; 16],
+        version: String::new(),
+        services: Vec::new(),
+        ext: Ext::new(),
+    };
+    let names = ["a".parse().unwrap(), "db".parse().unwrap()];
+    assert_eq!(healthy.clone().with_failing(&[]), healthy);
+    let failing = healthy.with_failing(&names);
+    assert_eq!(failing.failing(), names);
+    pinned(
+        &AgentFrame::Hello(failing),
+        &["00000019 0201", &"00".repeat(18), "01 04 04 61206462"],
+    );
+}
+
+#[test]
 fn failing_services() {
     let healthy = Services::new(Vec::new(), 0);
     let names = ["a".parse().unwrap(), "db".parse().unwrap()];

@@ -26,7 +26,7 @@ use mesh_link::denied;
 use mesh_link::quic::endpoint::EndpointParts;
 use mesh_link::quic::{CloseReason, Connection, ConnectionError, frames, identity};
 use mesh_proto::close::CloseCode;
-use mesh_proto::name::NodeName;
+use mesh_proto::name::{NodeName, ServiceName};
 use mesh_proto::pool::RoundTrips;
 use mesh_proto::refusal::Reason;
 use mesh_proto::wire::{
@@ -52,6 +52,8 @@ pub(super) struct NewProxyConnection {
     pub(super) hello: ProxyHello,
     /// The services that were announced to the proxy.
     pub(super) services: Vec<Service>,
+    /// Whether the hello named a service that fails its health check.
+    pub(super) has_announced_failing: bool,
     /// The certificates of both sides in the handshake. When one changes, the connection is replaced.
     pub(super) certificates: HandshakeCertificates,
     /// The validity of the agent's certificate in the handshake.
@@ -363,9 +365,10 @@ impl<'a> PendingProxyConnection<'a> {
         let connection = &self.dialled.connection;
         let remote = &self.connector.remote;
         let services = owner.announced_services();
+        let failing = owner.failing_services();
         let exchanged = timeout_at(
             self.until,
-            exchange_hellos(context, owner, connection, &services),
+            exchange_hellos(context, owner, connection, &services, &failing),
         )
         .await;
 
@@ -387,6 +390,7 @@ impl<'a> PendingProxyConnection<'a> {
                     control,
                     hello,
                     services,
+                    has_announced_failing: !failing.is_empty(),
                 });
             }
             // The exchange has failed because the connection was closed. The reason of the close explains more.
@@ -433,8 +437,10 @@ async fn exchange_hellos(
     owner: &dyn PoolOwner,
     connection: &Connection,
     services: &[Service],
+    failing: &[ServiceName],
 ) -> Result<(FrameStream, ProxyHello), ConnectError> {
-    let hello = hello_bytes(context, owner, services.to_vec()).map_err(ConnectError::protocol)?;
+    let hello =
+        hello_bytes(context, owner, services.to_vec(), failing).map_err(ConnectError::protocol)?;
     let answered = FrameStream::request(connection, &hello).await;
     let (mut control, answer) = answered.map_err(ConnectError::protocol)?;
     if let Answer::Refused(refused) = answer {
@@ -466,6 +472,7 @@ fn hello_bytes(
     context: &PoolContext,
     owner: &dyn PoolOwner,
     services: Vec<Service>,
+    failing: &[ServiceName],
 ) -> Result<Vec<u8>, WireError> {
     let mut bytes = context
         .hooks
@@ -492,6 +499,7 @@ fn hello_bytes(
         hello = hello.with_host(&host.to_string_lossy());
     }
     hello = hello.with_streams_max(context.config().common.quic.streams_max);
+    hello = hello.with_failing(failing);
     bytes.extend(context.hooks.encode(&AgentFrame::Hello(hello))?);
     Ok(bytes)
 }

@@ -151,7 +151,7 @@ async fn run_connection(
     let result = tokio::select! {
         biased;
         never = final_end::enforce(&connection.handle.quic, &context.clock) => match never {},
-        result = connection.serve(&mut streams, address) => result,
+        result = connection.serve(&mut streams, address, new.has_announced_failing) => result,
     };
 
     connection.close(result).await;
@@ -202,7 +202,12 @@ impl ProxyConnection<'_> {
     ///
     /// Returns `Ok` when the agent has left the proxy, and an error when the control stream or the connection has
     /// failed.
-    async fn serve(&mut self, streams: &mut Tasks, address: &str) -> Result<(), ControlError> {
+    async fn serve(
+        &mut self,
+        streams: &mut Tasks,
+        address: &str,
+        has_announced_failing: bool,
+    ) -> Result<(), ControlError> {
         let context = self.context;
         let handle = self.handle.clone();
         let proxy = &handle.proxy;
@@ -229,10 +234,11 @@ impl ProxyConnection<'_> {
         // The end of `REPLACED_GRACE`, while that runs.
         let mut grace_until = None;
 
-        // Catch up on changes of trust and config since the handshake. The agent's hello had no results of health
-        // checks, so `Services` must follow if a service is failing.
+        // Catch up on changes of trust and config since the handshake. The results of the health checks may have
+        // changed too, and proxies up to version 0.5.0 ignore those in the hello. So `Services` must follow, unless all
+        // checks passed then and pass now.
         self.enforce_trust();
-        self.apply_config(!self.owner.failing_services().is_empty())
+        self.apply_config(has_announced_failing || !self.owner.failing_services().is_empty())
             .await?;
 
         loop {

@@ -301,7 +301,7 @@ async fn start_replica(
     Ok(started[0])
 }
 
-/// Starts the agent `name`, whose checks hang, beside the healthy agent `a-8`, and then connects clients.
+/// Starts the agent `name`, whose checks hang, beside the healthy agent `a-8`, and connects clients meanwhile.
 async fn cold_replica_gets_no_client(world: &mut World, name: &str) -> Result {
     let site = Balanced::start(world, 0, "", "").await?;
     let host = world.net().add_host("services");
@@ -312,17 +312,22 @@ async fn cold_replica_gets_no_client(world: &mut World, name: &str) -> Result {
     assert_eq!(world.connections(first), 1);
 
     let second = start_replica(world, &site, name, &cold).await?;
-    world.run_for(4 * SECOND).await;
+    world.run_for(5 * SECOND - SECOND / 10).await;
     assert_eq!(world.connections(second), 0, "its first check still runs");
-    world.run_for(3 * SECOND).await;
-    assert_eq!(world.connections(second), 1);
 
+    // Several clients arrive at each proxy within the round trip of the agent's hello.
+    let proxy = site.fleet.proxies[0];
+    world
+        .net()
+        .set_link(second, proxy, Link::latency(SECOND / 10));
     let mut open = Vec::new();
     for proxy in [0, 1].repeat(25) {
         let ingress = site.ingress(world, proxy);
         open.push(world.connect(site.fleet.client, ingress).await?);
+        world.run_for(SECOND / 50).await;
     }
     world.run_for(SECOND).await;
+    assert_eq!(world.connections(second), 1);
     assert_eq!(healthy.stats.open(), open.len());
     Ok(())
 }
@@ -331,6 +336,37 @@ async fn cold_replica_gets_no_client(world: &mut World, name: &str) -> Result {
 fn an_agent_connects_after_its_first_check() -> Result {
     run("an_agent_connects_after_its_first_check", async |world| {
         cold_replica_gets_no_client(world, "a-9").await
+    })
+}
+
+#[test]
+fn a_check_that_passes_during_the_hello_is_reported() -> Result {
+    let name = "a_check_that_passes_during_the_hello_is_reported";
+    run(name, async |world| {
+        let site = Balanced::start(world, 0, "", "").await?;
+        let proxy = site.fleet.proxies[0];
+        let failing = |world: &World| -> Result<f64> {
+            Ok(world
+                .metrics(proxy)?
+                .sum("mesh_proxy_health_checks_failing"))
+        };
+        let host = world.net().add_host("services");
+        let backend = world.serve(host, 7, Service::HttpEcho)?;
+        let agent = start_replica(world, &site, "a-9", &backend).await?;
+        world.net().cut(agent, host);
+        // The first check fails after 5 s. The agent sends its hello after 9 s, and has the answer after 13 s.
+        world
+            .net()
+            .set_path(agent, proxy, Link::latency(2 * SECOND));
+        world.run_for(7 * SECOND).await;
+
+        // The second check passes after 10 s.
+        world.net().heal(agent, host);
+        world.run_for(5 * SECOND).await;
+        assert_eq!((world.connections(agent), failing(world)?), (0, 1.0));
+        world.run_for(5 * SECOND).await;
+        assert_eq!((world.connections(agent), failing(world)?), (1, 0.0));
+        Ok(())
     })
 }
 

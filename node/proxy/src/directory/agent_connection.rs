@@ -306,6 +306,7 @@ pub(crate) struct NewAgentConnection {
     pub(crate) is_share: bool,
     pub(crate) streams_max: Option<u32>,
     pub(crate) services: Vec<Service>,
+    pub(crate) failing: Vec<ServiceName>,
     pub(crate) quic: mesh_link::quic::Connection,
 }
 
@@ -368,6 +369,8 @@ impl AgentConnections {
             clone_suspected: Notify::new(),
             ended: OnceLock::new(),
         });
+        // Before a dial can find the connection.
+        connection.set_failing(new.failing, &self.metrics.checks_failing);
 
         self.by_agent
             .write()

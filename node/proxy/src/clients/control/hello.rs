@@ -77,6 +77,7 @@ impl AgentServer {
             is_share: share.is_some(),
             streams_max: hello.streams_max(),
             services,
+            failing: hello.failing(),
             quic: quic.clone(),
         });
 
@@ -95,13 +96,14 @@ impl AgentServer {
         self.directory.changes.notify(agent);
         // If a share has a second connection, the older one may be that of a killed process.
         let is_restart = share.is_some() && connections.of(agent).len() > 1;
+        // Peers must give up their idle streams on an old connection, and must learn of failing services. The routes
+        // show neither. This comes first, although the route can still overtake it, because it has another stream.
         if is_restart
             || connections
                 .of(agent)
                 .iter()
-                .any(|other| other.quic.is_silent())
+                .any(|connection| connection.quic.is_silent() || !connection.failing().is_empty())
         {
-            // The routes do not change, but peers must give up their idle streams on the old connection.
             self.directory.changes.notify_reconfigured(agent);
         }
 
