@@ -170,6 +170,7 @@ impl Peers {
         };
 
         let (mut agents, mut updates) = AgentReporters::new(&self.directory, &link);
+        let mut dead_report: DeadReport = None;
         loop {
             own.members.mark_unchanged();
             let profile = self.membership.own();
@@ -182,7 +183,7 @@ impl Peers {
             let frames = updates
                 .drain(..)
                 .map(|update| PeerFrame::Changed(update.into_frame(profile.clone())))
-                .chain(self.dead_frame(&link, &mut dead));
+                .chain(self.dead_frame(&link, dead_report.take()));
             let mut bytes = Vec::new();
             for frame in frames {
                 bytes.extend(self.env.hooks.encode(&frame).unwrap_or_default());
@@ -195,23 +196,18 @@ impl Peers {
                 biased;
                 _ = link.connection.closed() => break,
                 () = own.changed() => {}
-                changed = dead.changed() => if changed.is_err() { break },
+                changed = dead.changed() => match changed {
+                    Ok(()) => dead_report = *dead.borrow_and_update(),
+                    Err(_) => break,
+                },
                 next = agents.next() => updates = next,
             }
         }
     }
 
-    /// Returns the frame that notifies the peer that it is considered dead, or that its name has a later start. Returns
-    /// `None` if `dead` has not changed since the last call.
-    fn dead_frame(
-        &self,
-        link: &PeerLink,
-        dead: &mut watch::Receiver<DeadReport>,
-    ) -> Option<PeerFrame> {
-        if !dead.has_changed().unwrap_or(false) {
-            return None;
-        }
-        let (epoch, revision) = (*dead.borrow_and_update())?;
+    /// Returns the frame that notifies the peer that it is considered dead, or that its name has a later start.
+    fn dead_frame(&self, link: &PeerLink, report: DeadReport) -> Option<PeerFrame> {
+        let (epoch, revision) = report?;
         // An epoch above that of the link means that a newer process uses the peer's name.
         Some(PeerFrame::TakenForDead(if epoch > link.epoch {
             TakenForDead::later_start(epoch, self.membership.state(&link.name))
