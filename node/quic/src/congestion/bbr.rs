@@ -100,8 +100,8 @@ const PROBING_WINDOW_GAIN: f64 = 1.5;
 /// One in this many rounds is a probe. The model keeps the rate that a probe has found for longer than such a cycle.
 const CYCLE_ROUNDS: u8 = 6;
 
-/// The rounds of the cycle that show the queue of its probe: it grows in the first, and the other two shorten it.
-const PROBED_ROUNDS: RangeInclusive<u8> = 1..=3;
+/// The rounds of the cycle that show the queue of its probe: it grows in the first, and the second shortens it.
+const PROBED_ROUNDS: RangeInclusive<u8> = 1..=2;
 
 /// A path is calm after this many rounds without congestion. They include two probes.
 const CALM_ROUNDS: u8 = 2 * CYCLE_ROUNDS + 2;
@@ -410,8 +410,11 @@ impl Bbr {
             self.path.add_rate(rate);
         }
 
-        if !has_drained {
+        // The first packets after a drain meet no queue, even if the later ones overflow it.
+        if !self.path.has_drained_since(round.previous_last_sent) {
             self.path.add_quickest(round.quickest);
+        }
+        if !has_drained {
             let has_risen = rate > RISE * former_rate;
             // A probe that has found a higher rate is repeated at once.
             self.cycle_position = if has_risen {
@@ -488,7 +491,7 @@ impl Bbr {
         // ceiling only from the second round after a search.
         let is_settled = self.rounds_since_search > 1;
         // If the queue is so deep that the path holds most of the steady window, that window already leaves room for
-        // other senders, and the ceiling is not lowered.
+        // other senders, and the ceiling is not lowered. A drain hides the depth, so an overflow near one lowers it.
         let window = self.steady_window();
         if let Some(overflow) = overflow
             && is_settled

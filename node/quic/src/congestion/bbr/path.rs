@@ -87,14 +87,13 @@ pub(super) struct PathModel {
 struct Drain {
     /// The part of the capacity that stays in flight.
     share: f64,
-    began: Instant,
     /// The window stays small until a packet that was sent after this time is acknowledged.
     hold_until: Instant,
     /// When the window was released, or `None` while it is small.
     released_at: Option<Instant>,
     /// The lowest round-trip time so far, and when it was measured.
     quickest: (Duration, Instant),
-    /// The highest round-trip time of the packets that were sent with the small window.
+    /// The highest round-trip time of the packets that were sent with the small window, after `hold_until`.
     slowest: Duration,
     /// The highest round-trip time that was usual before the drain. It caps `slowest`, because only a pause of the
     /// thread or of the link explains a higher one.
@@ -154,9 +153,9 @@ impl PathModel {
     pub(super) fn has_queue(&self, quickest: Duration) -> bool {
         // With much jitter, even the quickest packet of a round is often delayed: a radio sends only a few batches in a
         // round, and behind bonded lines each packet waits for another. So all of a large jitter is tolerated, but only
-        // a quarter of a small one.
+        // half of a small one.
         let jitter = self.jitter();
-        let tolerated = jitter / if jitter > HIGH_JITTER_MIN { 1 } else { 4 };
+        let tolerated = jitter / if jitter > HIGH_JITTER_MIN { 1 } else { 2 };
         quickest > self.base + NOISE.max(self.base / 64).max(tolerated)
     }
 
@@ -218,8 +217,9 @@ impl PathModel {
             return;
         };
         drain.quickest = drain.quickest.min((rtt, now));
-        // Only the packets that were sent with the small window count for `slowest`.
-        if sent > drain.began && drain.released_at.is_none_or(|at| sent < at) {
+        // Only the packets that were sent with the small window count for `slowest`. Those of the first moments do not,
+        // because they can still meet the old queue.
+        if sent > drain.hold_until && drain.released_at.is_none_or(|at| sent < at) {
             drain.slowest = drain.slowest.max(rtt);
         }
 
@@ -267,7 +267,6 @@ impl PathModel {
     fn drain_to(&mut self, now: Instant, share: f64) {
         self.drain = Some(Drain {
             share,
-            began: now,
             hold_until: now + DRAIN_TIME_MIN + 2 * self.jitter(),
             released_at: None,
             quickest: (Duration::MAX, now),
@@ -351,8 +350,25 @@ mod tests {
     }
 
     #[test]
+    fn the_queue_before_a_drain_is_no_jitter() {
+        let (mut path, now) = path();
+        path.add_quickest(70 * MS);
+        path.begin_drain(now);
+        for (sent, rtt) in [(3, 70), (60, 20), (300, 20)] {
+            path.acknowledged(now + (sent + rtt) * MS, now + sent * MS, false);
+        }
+        assert!(!path.has_drained_since(now + 1_000 * MS));
+        assert_eq!(path.jitter(), Duration::ZERO);
+    }
+
+    #[test]
     fn a_delay_within_much_jitter_is_no_queue() {
-        for (jitter, quickest, expected) in [(30, 48, false), (30, 52, true), (8, 24, true)] {
+        for (jitter, quickest, expected) in [
+            (30, 48, false),
+            (30, 52, true),
+            (8, 24, false),
+            (8, 25, true),
+        ] {
             let (mut path, _) = path();
             for _ in 0..JITTER_ROUNDS {
                 path.add_spread(jitter * MS);

@@ -47,7 +47,7 @@ pub(super) struct Round {
     last_sent: Instant,
     last_acknowledged: Instant,
     /// When the last packet of the previous round was sent.
-    previous_last_sent: Instant,
+    pub(super) previous_last_sent: Instant,
     /// The time for which the sender had no data.
     paused: Duration,
 }

@@ -195,6 +195,29 @@ fn a_collapse_counts_once_and_not_soon_after_a_backoff() {
 }
 
 #[test]
+fn a_standing_queue_outlasts_the_packets_that_were_sent_in_a_drain() {
+    let (mut bbr, mut now) = settled();
+    for _ in 0..2 {
+        bbr.path.add_quickest(RTT * 3 / 2);
+    }
+    assert!(bbr.path.has_standing_queue());
+    bbr.path.begin_drain(now);
+    while bbr.path.has_drained_since(now) {
+        now += Duration::from_millis(1);
+        bbr.path.acknowledged(now, now - RTT, false);
+    }
+
+    let has_queue = [now - RTT, now].map(|first_sent| {
+        let mut round = Round::new(first_sent + RTT);
+        round.previous_last_sent = first_sent;
+        (round.quickest, round.slowest) = (RTT, RTT * 3 / 2);
+        bbr.round_ended(round.began + RTT, &round);
+        bbr.path.has_standing_queue()
+    });
+    assert_eq!(has_queue, [true, false]);
+}
+
+#[test]
 fn a_burst_of_losses_in_a_short_response_keeps_the_rate() {
     let (mut bbr, mut now) = settled();
     for lost in [1, 1, 6, 6, 6] {
