@@ -5,6 +5,7 @@ use std::time::Duration;
 use anyhow::ensure;
 use mesh_harness::Result;
 use mesh_harness::sim::{Link, NodeId, World, run};
+use node::config::QuicConfig;
 use tokio::time::Instant;
 
 use super::support::{
@@ -34,7 +35,7 @@ struct Herd {
     proxies: Vec<NodeId>,
     arrivals: Vec<Arrivals>,
     budget: usize,
-    /// Handshakes that each proxy had refused when the fleet was settled.
+    /// Handshakes that each proxy had refused when the fleet was settled, or after its restart.
     refused: Vec<usize>,
 }
 
@@ -115,6 +116,20 @@ impl Herd {
         Ok(())
     }
 
+    /// Restarts a proxy that agents probe. A probe that gives up just then counts as an abandoned handshake, so this
+    /// waits until the running probes have ended.
+    async fn restart(&mut self, world: &mut World, proxy: usize) -> Result {
+        let id = self.proxies[proxy];
+        world.restart(id).await?;
+        world.run_for(QuicConfig::default().handshake_timeout).await;
+
+        let series = r#"mesh_proxy_handshakes_refused_total{reason="abandoned"}"#;
+        let abandoned = to_count(world.metrics(id)?.get(series)?);
+        ensure!(abandoned <= self.budget, "{abandoned} were abandoned");
+        self.refused[proxy] = abandoned;
+        Ok(())
+    }
+
     fn held(&self, world: &World) -> usize {
         let held = |agent: &NodeId| world.connections(*agent);
         self.agents.iter().map(held).sum()
@@ -146,13 +161,14 @@ impl Herd {
         Ok(())
     }
 
-    /// Checks that no handshake was refused or aborted since the start, so that the arrivals include every attempt.
+    /// Checks that no handshake was refused or aborted since the start or the restart, so that the arrivals include
+    /// every attempt.
     fn check_no_refusals(&self, world: &World) {
         for (proxy, before) in self.proxies.iter().zip(&self.refused) {
             let refused = refused(world, *proxy);
             assert!(
                 refused <= *before,
-                "{refused} handshakes, and {before} at the start"
+                "{refused} handshakes, and {before} at the start or the restart"
             );
         }
     }
@@ -201,16 +217,17 @@ async fn moves(world: &mut World, proxies: usize, count: u32) -> Result {
 /// Agents with connections to every proxy cannot move: they do not dial the remaining ones, and reconnect when the
 /// proxy returns. The second proxy dies right after that, when the first one has hardly announced its agents.
 async fn full_mesh(world: &mut World) -> Result {
-    let herd = Herd::start(world, 2, 0).await?;
+    let mut herd = Herd::start(world, 2, 0).await?;
     for proxy in [0, 1] {
         let since = Instant::now();
         herd.kill(world, proxy).await?;
-        world.restart(herd.proxies[proxy]).await?;
+        herd.restart(world, proxy).await?;
         herd.check_reconnects(world, "all are back", since, 2)
             .await?;
         let others = herd.arrivals[1 - proxy].since(since).len();
         assert!(others <= herd.agents.len() / 10, "{others} at the survivor");
         assert!(herd.arrivals[proxy].since(since).len() >= herd.agents.len());
+        herd.check_no_refusals(world);
     }
     let since = Instant::now();
     herd.kill(world, 0).await?;

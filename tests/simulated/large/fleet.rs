@@ -203,6 +203,7 @@ impl LoadedFleet {
     /// Marks the start of a fault.
     pub(crate) fn begin_fault(&mut self, world: &World, what: &str) {
         self.calm = false;
+        self.load.faults += 1;
         self.log(world, what);
     }
 

@@ -35,7 +35,8 @@ pub(crate) enum Ended {
 
 struct Dial {
     way: String,
-    began_calm: bool,
+    /// [`Load::faults`] at its start, if the fleet was calm then.
+    calm_after: Option<u32>,
     took: Duration,
     ended: Ended,
     why: String,
@@ -45,6 +46,8 @@ struct Dial {
 pub(crate) struct Load {
     rng: StdRng,
     running: JoinSet<Result<Dial>>,
+    /// The number of faults that have begun. A short one can begin and end during one dial.
+    pub(crate) faults: u32,
     pub(crate) ended: BTreeMap<Ended, u64>,
     pub(crate) longest: Duration,
 }
@@ -54,12 +57,13 @@ impl Load {
         Self {
             rng: StdRng::seed_from_u64(seed ^ 0x6c6f_6164),
             running: JoinSet::new(),
+            faults: 0,
             ended: BTreeMap::new(),
             longest: Duration::ZERO,
         }
     }
 
-    /// Starts `count` dials. A dial must succeed if the fleet is `calm` at its start and its end.
+    /// Starts `count` dials. A dial must succeed if the fleet is `calm` from its start to its end.
     pub(crate) fn begin(
         &mut self,
         world: &World,
@@ -76,8 +80,9 @@ impl Load {
             let dialer = world.proxy(*proxy)?.dialer(world.name(*agent))?;
             let way = format!("{} through {}", world.name(*agent), world.name(*proxy));
             let wait = Duration::from_millis(self.rng.random_range(0..200));
+            let calm_after = calm.then_some(self.faults);
             self.running
-                .spawn(dial(dialer, echo.rule(), way, calm, wait));
+                .spawn(dial(dialer, echo.rule(), way, calm_after, wait));
         }
         Ok(())
     }
@@ -101,7 +106,7 @@ impl Load {
     fn count(&mut self, dial: Dial, calm: bool) -> Result {
         let Dial {
             way,
-            began_calm,
+            calm_after,
             took,
             ended,
             why,
@@ -110,7 +115,7 @@ impl Load {
         self.longest = self.longest.max(took);
         ensure!(took <= DIAL_DEADLINE, "the dial to {way} took {took:?}");
         ensure!(
-            !(calm && began_calm) || ended == Ended::Reached,
+            !(calm && calm_after == Some(self.faults)) || ended == Ended::Reached,
             "without a fault, the dial to {way} ended as {ended:?}: {why}"
         );
         Ok(())
@@ -127,7 +132,7 @@ async fn dial(
     dialer: Dialer,
     target: String,
     way: String,
-    began_calm: bool,
+    calm_after: Option<u32>,
     wait: Duration,
 ) -> Result<Dial> {
     tokio::time::sleep(wait).await;
@@ -152,7 +157,7 @@ async fn dial(
     };
     Ok(Dial {
         way,
-        began_calm,
+        calm_after,
         took,
         ended,
         why,
