@@ -33,7 +33,7 @@ section! {
         /// Whether the agent adds ephemeral containers to pods, for the intercepts and volumes of sessions.
         tap: bool => boolean().or(false).live(),
         /// The image of those containers: that of the mesh, as the pods can pull it.
-        tap_image: Option<String> => image().optional().example(r#""registry.example.com/mesh:0.5.0""#).live(),
+        tap_image: Option<String> => image().optional().example(r#""registry.example.com/mesh:0.6.0""#).live(),
         /// The users who may use the Kubernetes API through the agent, as `service:kube`.
         access: Vec<AccessRule> => kubernetes_access::rules(),
     }
@@ -111,7 +111,7 @@ fn image() -> Setting<String> {
         check.reject(
             key,
             what,
-            "write it as in \"registry.example.com/mesh:0.5.0\"",
+            "write it as in \"registry.example.com/mesh:0.6.0\"",
         )
     })
 }
