@@ -491,7 +491,7 @@ impl Bbr {
         // ceiling only from the second round after a search.
         let is_settled = self.rounds_since_search > 1;
         // If the queue is so deep that the path holds most of the steady window, that window already leaves room for
-        // other senders, and the ceiling is not lowered. A drain hides the depth, so an overflow near one lowers it.
+        // other senders, and the ceiling is not lowered. Near a drain, the depth is unknown, so the ceiling falls.
         let window = self.steady_window();
         if let Some(overflow) = overflow
             && is_settled

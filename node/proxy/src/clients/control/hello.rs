@@ -97,7 +97,7 @@ impl AgentServer {
         // If a share has a second connection, the older one may be that of a killed process.
         let is_restart = share.is_some() && connections.of(agent).len() > 1;
         // Peers must give up their idle streams on an old connection, and must learn of failing services. The routes
-        // show neither. This comes first, although the route can still overtake it, because it has another stream.
+        // show neither. Notify them before adding the route, which uses another stream and can still arrive first.
         if is_restart
             || connections
                 .of(agent)
