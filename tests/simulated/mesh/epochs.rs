@@ -13,7 +13,7 @@ use node::config::{NodeConfig, ProxyConfig};
 use node::hooks::Hooks;
 use node::proxy::Phase;
 
-use crate::mesh::support::{SECOND, connected_agent_at, is_meshed, mesh, reaches};
+use crate::mesh::support::{SECOND, connected_agent_at, is_meshed, mesh, peers, reaches};
 
 /// Far above the Unix time, from which a proxy without a stored epoch takes its epoch.
 const AHEAD: u64 = 9_999_999_999;
@@ -269,6 +269,26 @@ async fn twin(world: &mut World, last_epoch: u64) -> Result<NodeId> {
         })
         .await?;
     Ok(twin[0])
+}
+
+#[test]
+fn a_peer_notifies_the_earlier_proxy_at_once() -> Result {
+    run("a_peer_notifies_the_earlier_proxy_at_once", async |world| {
+        world.use_clocks_for_epochs();
+        let proxies = mesh(world, 2).await?;
+        let (earlier, peer) = (proxies[0], proxies[1]);
+        let later = twin(world, AHEAD).await?;
+        world.net().cut(earlier, later);
+
+        world
+            .until("the peer knows the later start", |w| {
+                peers(w, peer).is_ok_and(|peers| peers.iter().any(|peer| peer.epoch > AHEAD))
+            })
+            .await?;
+        world.run_for(SECOND / 5).await;
+        ensure!(is_superseded(world, earlier));
+        Ok(())
+    })
 }
 
 /// Of two running proxies with one name, the later start is used until it ends.
