@@ -100,28 +100,26 @@ async fn machines_of_one_image_serve_a_site_restart_and_are_denied() -> Result {
         0o600
     );
     let request = b"GET / HTTP/1.1\r\nHost: web.localhost\r\nConnection: close\r\n\r\n";
-    let mut served = BTreeSet::new();
-    eventually("a request at each agent", || {
-        served.extend(
-            agents
-                .iter()
-                .filter(|agent| agent.log().contains("access: served"))
-                .map(Process::id),
-        );
-        let is_done = served.len() == count;
-        async move {
-            for _ in 0..count {
-                assert!(
-                    http::raw(ingress, request)
-                        .await?
-                        .starts_with("HTTP/1.1 200")
-                );
-            }
-            anyhow::ensure!(is_done);
-            Ok(())
+    let served = || {
+        let logs = agents.iter().map(Process::log);
+        logs.filter(|log| log.contains("access: served")).count()
+    };
+    // Each request goes to a random agent, so many agents need many rounds.
+    loop {
+        let before = served();
+        if before == count {
+            break;
         }
-    })
-    .await?;
+        eventually("a request at another agent", || async {
+            for _ in 0..count {
+                let response = http::raw(ingress, request).await?;
+                assert!(response.starts_with("HTTP/1.1 200"));
+            }
+            anyhow::ensure!(served() > before);
+            Ok(())
+        })
+        .await?;
+    }
 
     let serial = cluster.field("image.join", "serial")?;
     assert_eq!(
@@ -356,10 +354,7 @@ fn agents_wait_for_a_clock_in_the_past_and_keep_their_identity() -> Result {
 
     // These files are valid by the wrong clock, but the proxy's certificate is not.
     cluster.bundle(Kind::Agent, "a1", 70 * DAY)?;
-    for line in [
-        "--join image.join --set quic.handshake_timeout=2s",
-        "--join a1.join",
-    ] {
+    for line in ["--join image.join", "--join a1.join"] {
         let mut agent = start_at(&cluster, "-10d", line)?;
         agent.wait_for_log("this host's clock shows")?;
         fs::write(cluster.path("offset"), "+0")?;
