@@ -73,9 +73,10 @@ class Running(test_owners.Case):
         self.deploy("ledger", sidecars=[sidecar("cache", serve)])
         digest = operator.run("seq 500000 | md5sum").strip()
         eventually(lambda: self.assert_prints("running/ledger", "curl -sSf localhost:6432 | md5sum", digest))
-        # Nothing listens on the first, which gets a reset.
-        for port, codes in (6433, (55, 56)), (6434, (7,)):
-            self.assertIn(test_owners.attempt(f"running/ledger -- curl localhost:{port}").returncode, codes)
+        # Nothing listens on the first, which gets a reset. curl would report an early reset as a refusal.
+        for port, error in (6433, "Connection reset"), (6434, "Connection refused"):
+            result = test_owners.attempt(f"running/ledger -- bash -c 'LC_ALL=C; cat </dev/tcp/127.0.0.1/{port}'")
+            self.assertIn(error, result.stderr)
         self.assert_prints("running/ledger --container cache", "printenv WORKLOAD", "cache")
 
     def test_a_removed_port_ends_its_connections(self):
