@@ -33,7 +33,10 @@ class Network(fleet.Case):
         self.forward = self.start_forward(
             WINDOWS, "--resume=1m", f"0:{self.name}/{self.serve().address}", *arguments, **variables
         )
-        return self.connect(self.forward.port)
+        stream = self.connect(self.forward.port)
+        # The first bytes can travel with the dial. These follow the `Ack`, without which the agent keeps no stream.
+        targets.assert_echoes(stream)
+        return stream
 
     @contextlib.contextmanager
     def traffic(self, stream):
