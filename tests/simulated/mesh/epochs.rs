@@ -3,17 +3,18 @@
 use std::fs;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use mesh_harness::Result;
-use mesh_harness::sim::{FIRST_EPOCH, NodeId, World, run};
+use mesh_harness::sim::{FIRST_EPOCH, Link, NodeId, World, run};
 use mesh_proto::wire::{Frame as _, FrameHeader, PeerFrame, TakenForDead};
 use node::config::{NodeConfig, ProxyConfig};
 use node::hooks::Hooks;
 use node::proxy::Phase;
 
-use crate::mesh::support::{SECOND, connected_agent_at, is_meshed, mesh, peers, reaches};
+use crate::mesh::support::{SECOND, connected_agent_at, is_meshed, mesh, reaches};
 
 /// Far above the Unix time, from which a proxy without a stored epoch takes its epoch.
 const AHEAD: u64 = 9_999_999_999;
@@ -207,13 +208,17 @@ fn proxy_replaces_its_earlier_start_among_older_peers() -> Result {
     )
 }
 
+fn taken_for_dead(frame: &[u8]) -> Option<TakenForDead> {
+    let (header, body) = frame.split_first_chunk()?;
+    let header = FrameHeader::decode(*header, body.len()).ok()?;
+    match PeerFrame::decode(header, body) {
+        Ok(Some(PeerFrame::TakenForDead(taken))) => Some(taken),
+        _ => None,
+    }
+}
+
 fn without_state(frame: Vec<u8>) -> Vec<u8> {
-    let Some((header, body)) = frame.split_first_chunk() else {
-        return frame;
-    };
-    let header = FrameHeader::decode(*header, body.len());
-    let decoded = header.and_then(|header| PeerFrame::decode(header, body));
-    let Ok(Some(PeerFrame::TakenForDead(taken))) = decoded else {
+    let Some(taken) = taken_for_dead(&frame) else {
         return frame;
     };
     let mut bytes = Vec::new();
@@ -271,22 +276,45 @@ async fn twin(world: &mut World, last_epoch: u64) -> Result<NodeId> {
     Ok(twin[0])
 }
 
+/// The peer learns of the later start by gossip, and connects to it afterwards. That connection changes no member, so
+/// the report is the only thing that the peer has to send.
 #[test]
 fn a_peer_notifies_the_earlier_proxy_at_once() -> Result {
     run("a_peer_notifies_the_earlier_proxy_at_once", async |world| {
         world.use_clocks_for_epochs();
-        let proxies = mesh(world, 2).await?;
-        let (earlier, peer) = (proxies[0], proxies[1]);
-        let later = twin(world, AHEAD).await?;
-        world.net().cut(earlier, later);
-
-        world
-            .until("the peer knows the later start", |w| {
-                peers(w, peer).is_ok_and(|peers| peers.iter().any(|peer| peer.epoch > AHEAD))
+        let has_reported = Arc::new(AtomicBool::new(false));
+        let proxies = world
+            .start_proxies_with(3, &mut |index, plan| {
+                if index == 1 {
+                    let has_reported = has_reported.clone();
+                    plan.hooks.on_frame = Some(Arc::new(move |frame: Vec<u8>| {
+                        has_reported.fetch_or(taken_for_dead(&frame).is_some(), Ordering::Relaxed);
+                        frame
+                    }));
+                }
+                Ok(())
             })
             .await?;
-        world.run_for(SECOND / 5).await;
-        ensure!(is_superseded(world, earlier));
+        world
+            .until("the proxies are a mesh", |w| is_meshed(w, &proxies))
+            .await?;
+
+        let (earlier, peer) = (proxies[0], proxies[1]);
+        let later = twin(world, AHEAD).await?;
+        let net = world.net();
+        net.cut(earlier, later);
+        net.cut(earlier, proxies[2]);
+        net.set_link(later, peer, Link::latency(SECOND * 3 / 10));
+        net.set_path(peer, earlier, Link::latency(SECOND));
+        world
+            .until("the earlier one is superseded", |w| {
+                is_superseded(w, earlier)
+            })
+            .await?;
+        ensure!(
+            has_reported.load(Ordering::Relaxed),
+            "only gossip reached it"
+        );
         Ok(())
     })
 }
