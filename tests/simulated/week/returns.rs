@@ -148,6 +148,29 @@ fn a_configured_peer_stays_missing_during_a_long_partition() -> Result {
     )
 }
 
+/// The first proxy has no `proxy.peers`, and the others have seen it leave, so only its history shows the partition.
+#[test]
+fn a_proxy_that_starts_behind_a_partition_misses_its_former_peers() -> Result {
+    run(
+        "a_proxy_that_starts_behind_a_partition_misses_its_former_peers",
+        async |world| {
+            let files = Files::new()?;
+            let mut hosts = Hosts::start_all(world, &files, false).await?;
+            hosts.stop(FIRST).await?;
+            hosts.partition([true, false, false])?;
+            hosts.start(FIRST).await?;
+            hosts.wait(15 * SECOND).await?;
+            for peer in ["proxy-2", "proxy-3"] {
+                let coverage = &hosts.status(FIRST).await?["coverage"];
+                assert_eq!(coverage["missing"][0]["proxy"], peer, "{coverage}");
+                ensure!(hosts.reporter(FIRST)?.forget_peer(&peer.parse()?));
+            }
+            assert_eq!(hosts.status(FIRST).await?["coverage"]["complete"], true);
+            Ok(())
+        },
+    )
+}
+
 #[test]
 fn a_source_reports_a_follower_that_may_have_returned_unseen() -> Result {
     run(

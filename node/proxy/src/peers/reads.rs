@@ -153,6 +153,10 @@ pub(crate) enum ReadError {
     NotConnected,
     #[error("it is in proxy.peers, and cannot be reached: start it, or remove it there")]
     Unreached,
+    #[error(
+        "it was a peer, and is not connected: start it, repair its connection, or retire it with `mesh peers forget`"
+    )]
+    Former,
     #[error("it did not answer in time")]
     Silent,
     #[error("its version is too old for this request: upgrade it, or query it directly")]
@@ -174,7 +178,7 @@ impl ReadError {
     pub(crate) fn at(&self, proxy: &str) -> MissingProxy {
         let reason = match self {
             Self::Down => "down",
-            Self::NotConnected | Self::Unreached => "not_connected",
+            Self::NotConnected | Self::Unreached | Self::Former => "not_connected",
             Self::Silent => "silent",
             Self::TooOld => "too_old",
             Self::Refused(_) => "refused",
@@ -323,6 +327,15 @@ impl PeerReader {
                 .iter()
                 .all(|member| member.profile.name != peer.name)
         });
+
+        // A proxy that only waits to be dialled has no failing address. If it is alone, only its history shows that it
+        // may be cut off. Its peers do not report that either if they have seen it stop.
+        if links.is_empty() && peer_addresses.clone().next().is_none() {
+            for peer in &former {
+                coverage.add_missing(ReadError::Former.at(peer.name.as_str()));
+            }
+        }
+
         for address in peer_addresses.filter(|address| self.links.failure(address).is_some()) {
             let is_advertised = members
                 .iter()
