@@ -172,6 +172,25 @@ fn a_proxy_that_starts_behind_a_partition_misses_its_former_peers() -> Result {
 }
 
 #[test]
+fn a_proxy_with_the_history_of_a_peer_does_not_miss_itself() -> Result {
+    run(
+        "a_proxy_with_the_history_of_a_peer_does_not_miss_itself",
+        async |world| {
+            let files = Files::new()?;
+            let mut hosts = Hosts::start_first(world, &files, false, 2).await?;
+            hosts.stop(FIRST).await?;
+            hosts.stop(1).await?;
+            let history = |proxy| files.state(proxy).join("history.json");
+            fs::copy(history(1), history(FIRST))?;
+            hosts.start(FIRST).await?;
+            let coverage = &hosts.status(FIRST).await?["coverage"];
+            assert_eq!(coverage["missing"], json!([]));
+            Ok(())
+        },
+    )
+}
+
+#[test]
 fn a_source_reports_a_follower_that_may_have_returned_unseen() -> Result {
     run(
         "a_source_reports_a_follower_that_may_have_returned_unseen",

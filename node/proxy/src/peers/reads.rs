@@ -284,7 +284,8 @@ impl PeerReader {
     }
 
     /// Returns the coverage before any peer has answered. Only this proxy counts as answered, and the proxies that have
-    /// none of the `links` are missing. One that has left the mesh in an orderly way is not missing.
+    /// none of the `links` are missing. One that has left the mesh in an orderly way is not missing while gossip
+    /// remembers that.
     fn initial_coverage(&self, links: &[Arc<PeerLink>]) -> Coverage {
         let mut coverage = Coverage {
             complete: true,
@@ -323,13 +324,15 @@ impl PeerReader {
 
         let mut former = self.history.peers();
         former.retain(|peer| {
-            members
+            let is_member = members
                 .iter()
-                .all(|member| member.profile.name != peer.name)
+                .any(|member| member.profile.name == peer.name);
+            // A state directory that was copied from a peer has this proxy's own name.
+            !is_member && peer.name != self.settings.name
         });
 
         // A proxy that only waits to be dialled has no failing address. If it is alone, only its history shows that it
-        // may be cut off. Its peers do not report that either if they have seen it stop.
+        // may be cut off. Its peers do not list it as missing if they saw it stop.
         if links.is_empty() && peer_addresses.clone().next().is_none() {
             for peer in &former {
                 coverage.add_missing(ReadError::Former.at(peer.name.as_str()));
