@@ -127,6 +127,7 @@ const REQUESTS: &[(&str, &str, &str, Option<&str>, u16)] = &[
         Some(r#"{"digest":""}"#),
         409,
     ),
+    ("get", "/api/v1/reload", "", None, 200),
     ("get", "/api/v1/deny", "", None, 200),
     ("get", "/api/v1/deny/matches", "?entry=agent:a1", None, 200),
     ("get", "/api/v1/person", "?address=a@example.com", None, 200),

@@ -1,6 +1,7 @@
 //! Applies new settings to a running node.
 
 use std::collections::BTreeSet;
+use std::fmt::Debug;
 use std::sync::Arc;
 
 use certs::{Credentials, Identity};
@@ -53,6 +54,15 @@ impl ReloadError {
     }
 }
 
+/// The files of a config, as the node has last read them. The program that reads the files implements this.
+pub trait ReadFiles: Debug + Send + Sync {
+    /// Returns whether the files on the disk differ from these. It blocks on the disk.
+    fn have_changed(&self) -> bool;
+}
+
+/// `None` if the settings do not come from watched files, as in an embedding program.
+pub(crate) type LastReadFiles = Arc<Live<Option<Arc<dyn ReadFiles>>>>;
+
 impl Bound {
     /// Applies the settings that a running node can change. The others take effect at the next start. Open
     /// connections continue, except those to peers that the new settings do not trust, and those that `end_revoked`
@@ -88,6 +98,7 @@ impl Bound {
             admin_auth: self.admin_auth.clone(),
             log: self.log.clone(),
             config_text: self.config_text.clone(),
+            read_files: self.read_files.clone(),
         }
     }
 }
@@ -99,6 +110,7 @@ pub struct ReloadHandle {
     admin_auth: Option<AdminAuth>,
     log: Option<Log>,
     pub config_text: Arc<Live<String>>,
+    read_files: LastReadFiles,
 }
 
 #[derive(Debug)]
@@ -124,6 +136,12 @@ impl ReloadHandle {
         let error = ReloadError::Config(errors);
         self.reloaded(Err(error.rejection()));
         error
+    }
+
+    /// Records the files that the node has read. Call this after it has applied or rejected them, because clients of the
+    /// admin API then stop waiting.
+    pub fn set_read_files(&self, files: Arc<dyn ReadFiles>) {
+        self.read_files.replace(Some(files));
     }
 
     /// Applies a deny list, and nothing else.

@@ -4,12 +4,13 @@ use std::fs::{self, File};
 use std::io::Write as _;
 use std::net::SocketAddr;
 
-use anyhow::ensure;
+use anyhow::{Context as _, ensure};
 use certs::Kind;
 use mesh_harness::binary;
 use mesh_harness::pki::Pki;
 use mesh_harness::ports::free_port;
 use mesh_harness::{Result, http, probe};
+use serde_json::Value;
 
 use crate::reload::support::{RELOADED, Reloading, agent, proxy};
 
@@ -72,6 +73,23 @@ impl Guarded {
         .await
     }
 
+    async fn has_unread_changes(&self) -> Result<bool> {
+        let admin = self.admin.replace("http://", "").parse()?;
+        let answer = http::get(admin, "/api/v1/reload").await?;
+        let state: Value = serde_json::from_slice(&answer.body)?;
+        state["has_unread_changes"]
+            .as_bool()
+            .with_context(|| answer.text())
+    }
+
+    async fn wait_until_read(&self) -> Result {
+        probe::eventually("the node has read its files", || async {
+            ensure!(!self.has_unread_changes().await?);
+            Ok(())
+        })
+        .await
+    }
+
     fn stop_without_widening(self) -> Result {
         let log = self.node.process.log();
         ensure!(!log.contains(WIDENED), "{log}");
@@ -97,10 +115,12 @@ async fn an_open_config_file_is_not_applied_and_blocks_no_certificate() -> Resul
         "{status}"
     );
     ensure!(!p1.permits("private").await?);
+    ensure!(p1.has_unread_changes().await?);
 
     writer.write_all(grant("private").as_bytes())?;
     drop(writer);
-    p1.wait_until_permitted("private").await?;
+    p1.wait_until_read().await?;
+    ensure!(p1.permits("private").await?);
     p1.node.wait_for_metric(DELAYED, 0.0).await?;
     p1.stop_without_widening()
 }
@@ -136,6 +156,31 @@ async fn an_open_deny_list_gains_entries_and_loses_none() -> Result {
     p1.node.process.wait_for_log("changed: tls.deny")?;
     a1.stop()?;
     p1.node.stop()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_change_counts_as_unread_until_its_reload() -> Result {
+    let p1 = Guarded::start("reload_on = \"signal\"").await?;
+    p1.wait_until_read().await?;
+    p1.node.replace_file("conf.d/.hidden.toml", "")?;
+    ensure!(!p1.has_unread_changes().await?);
+
+    for (file, text) in [
+        ("conf.d/more.toml", Some("# added")),
+        ("conf.d/more.toml", Some("# other")),
+        ("conf.d/more.toml", Some("invalid")),
+        ("conf.d/more.toml", None),
+        ("denied.txt", Some("agent:new\n")),
+    ] {
+        match text {
+            Some(text) => p1.node.replace_file(file, text)?,
+            None => fs::remove_file(p1.node.path(file))?,
+        }
+        ensure!(p1.has_unread_changes().await?, "{file}: {text:?}");
+        p1.node.process.signal("HUP")?;
+        p1.wait_until_read().await?;
+    }
+    p1.stop_without_widening()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,15 +1,17 @@
-//! The handlers of `/api/v1/status` and `/api/v1/drain`.
+//! The handlers of `/api/v1/status`, `/api/v1/reload` and `/api/v1/drain`.
 
+use std::path::Path;
 use std::time::Duration;
 
 use axum::extract::rejection::JsonRejection;
 use axum::http::StatusCode;
 use axum::{Extension, Json};
-use mesh_config::api::admin_api::{DrainRequest, Status};
+use mesh_config::api::admin_api::{DrainRequest, ReloadState, Status};
+use mesh_io::disk;
 use mesh_proxy::Caller;
 use utoipa_axum::routes;
 
-use super::error::{ApiResult, ErrorResponse, bad_request};
+use super::error::{ApiResult, ErrorResponse, bad_request, not_found};
 use super::rights::Access;
 use super::state::{Api, Endpoints};
 
@@ -19,6 +21,7 @@ const DRAIN_DEADLINE_MAX: Duration = Duration::from_secs(24 * 3600);
 pub(super) fn endpoints() -> Endpoints {
     vec![
         (Access::Read, routes!(status)),
+        (Access::Read, routes!(reload_state)),
         (Access::Admin, routes!(begin_drain, cancel_drain)),
     ]
 }
@@ -30,6 +33,23 @@ pub(super) fn endpoints() -> Endpoints {
 )]
 async fn status(api: Api) -> Json<Status> {
     Json(api.node.status())
+}
+
+/// Compares the files of the config with those that the node has last read.
+#[utoipa::path(
+    get, path = "/api/v1/reload", tag = "node", operation_id = "reload_state",
+    responses((status = 200, description = "The result of the comparison", body = ReloadState))
+)]
+async fn reload_state(api: Api) -> ApiResult<Json<ReloadState>> {
+    let Some(files) = Option::clone(&api.read_files.now()) else {
+        return Err(not_found("this node does not watch the files of a config"));
+    };
+    let compared = disk::run_blocking(Path::new("the config"), move || files.have_changed());
+    let has_unread_changes = compared.await.map_err(|error| {
+        let message = format!("cannot examine the files of the config: {error}");
+        ErrorResponse(StatusCode::INTERNAL_SERVER_ERROR, message)
+    })?;
+    Ok(Json(ReloadState { has_unread_changes }))
 }
 
 /// Starts to drain the node.

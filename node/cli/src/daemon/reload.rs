@@ -8,6 +8,7 @@
 
 mod apply;
 mod denials;
+mod read_files;
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -53,7 +54,7 @@ pub(super) struct Reloader {
     sources: Sources,
     hangups: Reload,
     /// Those of the running node.
-    pub(super) renewals: RenewalHistory,
+    renewals: RenewalHistory,
     files: FileWatch,
     /// The files as the last reload has read them, even if it was rejected.
     last_read: LastRead,
@@ -138,6 +139,8 @@ pub(super) struct Update {
     loaded: Result<Resolved, ConfigErrors>,
     /// The files of the `auth` tables in force. Their removals apply even if `loaded` is rejected.
     auth_files: AuthFiles,
+    /// See [`Reading::keeps_texts`].
+    keeps_texts: bool,
 }
 
 /// Reads the config.
@@ -189,6 +192,12 @@ impl Reloader {
             retry: None,
             warnings: loaded.warnings.into_iter().map(|it| it.text).collect(),
         })
+    }
+
+    /// Connects the reloader with the node, when that has started.
+    pub(super) fn attach(&mut self, node: &ReloadHandle) {
+        self.renewals = node.renewals().clone();
+        self.report_read_files(node, !self.is_partly_applied);
     }
 
     /// Waits until the config is to be read. Cancel safe.
@@ -336,7 +345,11 @@ impl Reloader {
         }
         self.last_read = files;
         self.set_unsettled(unsettled, node);
-        Some(Update { loaded, auth_files })
+        Some(Update {
+            loaded,
+            auth_files,
+            keeps_texts,
+        })
     }
 
     fn start_reading(&self, node: Option<&ReloadHandle>) -> Reading {

@@ -130,7 +130,7 @@ fn serve(
         let mut bound = mesh_app::start(settings, parts)
             .await
             .map_err(|error| CliError::Failed(error.to_string()))?;
-        reloader.renewals = bound.reload_handle().renewals().clone();
+        reloader.attach(&bound.reload_handle());
         let connected = bound.agent().map(mesh_agent::Agent::connected);
         let agent = bound.agent().map(|agent| (agent.shared(), agent.connected()));
         let supervisor = Supervisor::start(bound.readiness(), &runtimes);

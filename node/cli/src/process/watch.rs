@@ -211,6 +211,23 @@ impl Scanner {
     }
 }
 
+/// The versions of the files at a read. Any thread can compare them with the disk, without disturbing the [`FileWatch`].
+pub(crate) struct ReadVersions {
+    scanner: Scanner,
+    versions: Versions,
+}
+
+impl ReadVersions {
+    /// Scans the files, so that it also finds a change whose event has not arrived yet. It blocks on the disk.
+    pub(crate) fn differ_from_disk(&self) -> bool {
+        let on_disk = self.scanner.clone().scan().versions;
+        // Only a scanner with events knows which files are open.
+        let status = |versions: &Versions, file| versions.get(file).map(|version| version.status);
+        differing(&self.versions, &on_disk)
+            .any(|file| status(&self.versions, file) != status(&on_disk, file))
+    }
+}
+
 /// Compares scans with each other, and with the files as they were last read.
 pub(crate) struct FileWatch {
     latest: Scan,
@@ -250,6 +267,17 @@ impl FileWatch {
 
     pub(crate) fn scanner(&self) -> Scanner {
         self.latest.scanner.clone()
+    }
+
+    pub(crate) fn read_versions(&self) -> ReadVersions {
+        ReadVersions {
+            scanner: Scanner {
+                watcher: None,
+                activity: Arc::default(),
+                ..self.scanner()
+            },
+            versions: self.read.clone(),
+        }
     }
 
     /// Waits until another scan is useful; `is_waiting` means that the caller waits for files to settle. Cancel safe.

@@ -85,6 +85,14 @@ built_from! {
     }
 }
 
+/// `GET /api/v1/reload`
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ReloadState {
+    /// Whether the config, or a file that it names, has changed since the node last read it. If the node has rejected
+    /// what it read, its status has a problem.
+    pub has_unread_changes: bool,
+}
+
 /// When a certificate expires.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 #[non_exhaustive]

@@ -268,6 +268,33 @@ fn a_change_is_checked_at_an_admin_listener_with_tokens() -> Result {
 }
 
 #[test]
+fn the_reload_of_an_earlier_edit_does_not_complete_a_removal() -> Result {
+    let temporary = tempfile::tempdir()?;
+    let dir = temporary.path();
+    set_up_proxy(dir)?;
+    expect(dir, &format!("{SITE} --target service:web"), 0, "wrote")?;
+    let config = dir.join("first/proxy-1.toml");
+    let text = fs::read_to_string(&config)?;
+    fs::write(&config, format!("reload_on = 'signal'\n{text}"))?;
+    let mut proxy = Process::start(dir, &["--config", "first/proxy-1.toml"])?;
+    proxy.wait_for_log("proxy started")?;
+    let site = dir.join("first/shared/site-app.example.com.toml");
+    let text = fs::read_to_string(&site)?;
+
+    let line = "setup site app.example.com --dir first --remove";
+    let mut removal = Process::start(dir, &words(line))?;
+    removal.wait_for_log("waiting for proxy-1 to apply the change")?;
+    // As though a reload had read the files just before the command changed them.
+    removal.signal("STOP")?;
+    fs::write(&site, text + "sticky = true\n")?;
+    proxy.reloads_after(|| proxy.signal("HUP"))?;
+    fs::remove_file(&site)?;
+    removal.signal("CONT")?;
+
+    removal.wait_for_log("proxy-1 has not applied the change")
+}
+
+#[test]
 fn what_stays_reachable_is_named() -> Result {
     let temporary = tempfile::tempdir()?;
     let dir = temporary.path();

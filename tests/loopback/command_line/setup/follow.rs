@@ -506,13 +506,16 @@ async fn a_promotion_is_not_complete_after_another_reload() -> Result {
     let mut promotion = Process::start(hosts.dir.path(), &words("setup source --dir second"))?;
     promotion.wait_for_log("waiting for proxy-2 to apply the change")?;
     // As though a reload had read the config just before the command replaced it.
+    promotion.signal("STOP")?;
     let new = fs::read(hosts.path(SECOND))?;
     fs::write(hosts.path(SECOND), old)?;
     second.logs_after("nothing has changed", || second.signal("HUP"))?;
     fs::write(hosts.path(SECOND), new)?;
-    promotion.wait_for_log("waiting for the followers")?;
-    second.signal("HUP")?;
+    promotion.signal("CONT")?;
     ensure!(promotion.wait()?.success(), "{}", promotion.log());
+    promotion.wait_for_log("proxy-2 has not applied the change")?;
+    promotion.wait_for_log("proxy-2 is not the source yet")?;
+    second.reloads_after(|| second.signal("HUP"))?;
     hosts
         .change("follow proxy-2", 0, "has the config of proxy-2")
         .map(drop)

@@ -21,7 +21,11 @@ impl Reloader {
         reason: Reason,
         is_leaving: bool,
     ) {
-        let Update { loaded, auth_files } = update;
+        let Update {
+            loaded,
+            auth_files,
+            keeps_texts,
+        } = update;
         let running = loaded.as_ref().ok().map(RunningConfig::of);
         let warnings = match &loaded {
             Ok(loaded) => loaded.warnings.iter().map(|it| it.text.clone()).collect(),
@@ -53,6 +57,7 @@ impl Reloader {
         if let Err(error) = node.limit_auth(&auth_files) {
             tracing::error!(target: LOG_TARGET, %error, "cannot apply the removals from tokens_file and client_ca; restart the node");
         }
+        self.report_read_files(node, !keeps_texts);
     }
 
     pub(super) fn failed(&mut self, error: &ReloadError, reason: Reason) {

@@ -123,17 +123,7 @@ pub(super) async fn wait(node: &Running, sources: &Sources, spec: &ProxySpec) ->
         return Propagation::default();
     }
     let name = &spec.common.name;
-    // A follower that is made the source may first finish a reload that has read its old config.
-    let still_follows = |state: &SharedConfig| {
-        state
-            .source
-            .as_ref()
-            .is_some_and(|source| source != name.as_str())
-    };
     let is_settled = |state: &SharedConfig| {
-        if still_follows(state) {
-            return false;
-        }
         let has = |wanted| state.followers.iter().any(|it| it.state == wanted);
         let may_change = state.closed.is_some()
             || has(FollowerState::Pending)
@@ -157,7 +147,8 @@ pub(super) async fn wait(node: &Running, sources: &Sources, spec: &ProxySpec) ->
             };
         }
     };
-    if still_follows(&state) {
+    let source = state.source.as_deref();
+    if source.is_some_and(|source| source != name.as_str()) {
         return Propagation {
             followers: Vec::new(),
             findings: vec![Finding::warning(

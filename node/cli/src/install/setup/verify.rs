@@ -3,11 +3,11 @@
 
 use std::time::Duration;
 
-use http::Method;
+use http::{Method, StatusCode};
 use mesh_config::CommonSpec;
 use mesh_config::api::admin_api::{
     DenyMatches, DenyQuery, DenyScope, DetailedExplanation, ExplainRequest, KnownKind, Peer,
-    SiteList, SiteTls, SiteTlsState, SitesQuery, Status, Step, StepState,
+    ReloadState, SiteList, SiteTls, SiteTlsState, SitesQuery, Status, Step, StepState,
 };
 use mesh_io::clock::WallClock;
 use mesh_io::message::shell_word;
@@ -165,11 +165,30 @@ impl Running {
         })
     }
 
+    async fn is_reload_outstanding(&self) -> bool {
+        if self.reloaded.is_none() {
+            return false;
+        }
+        if self.last_reload().await == self.reloaded {
+            return true;
+        }
+        // That reload may be for an earlier change, and may have read the files before this run changed them.
+        match self.client.get::<ReloadState>("/api/v1/reload").await {
+            Ok(state) => state.has_unread_changes,
+            // A node up to version 0.5.0 cannot tell.
+            Err(ClientError::Refused {
+                status: StatusCode::NOT_FOUND,
+                ..
+            }) => false,
+            Err(_) => true,
+        }
+    }
+
     /// Waits for the expected reload, and returns what keeps the change from applying here or at other proxies.
     async fn state(&self) -> Vec<Finding> {
         let (name, mut findings) = (&self.name, Vec::new());
         let (started, mut progress) = (Instant::now(), Progress::new());
-        while self.reloaded.is_some() && self.last_reload().await == self.reloaded {
+        while self.is_reload_outstanding().await {
             if started.elapsed() >= QUIET_WAIT {
                 progress.show(format!("waiting for {name} to apply the change"));
             }
