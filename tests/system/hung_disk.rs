@@ -144,6 +144,8 @@ impl NodeOnDisk {
         for _ in 0..5 {
             self.process
                 .logs_after("reloaded the config", || self.process.signal("HUP"))?;
+            let state = self.get("/api/v1/reload", "ann").await?;
+            ensure!(state.contains(r#""has_unread_changes":true"#), "{state}");
         }
         probe::eventually("few threads wait for the disk", || async {
             let blocked = self.blocked_threads()?;

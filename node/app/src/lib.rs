@@ -43,8 +43,8 @@ use self::admin::{AdminError, DrainControl, Readiness};
 pub use self::compat::{build, build_extended, build_with};
 pub use self::enrol::report_expiry;
 pub use self::enrol::{EnrolError, enrol};
-use self::reload::LastReadFiles;
-pub use self::reload::{ReadFiles, ReloadError, ReloadHandle};
+use self::reload::LiveChangeCheck;
+pub use self::reload::{ChangeCheck, ReloadError, ReloadHandle};
 
 /// The tokio runtimes that a node uses. A node starts no threads itself.
 #[derive(Debug, Clone)]
@@ -137,7 +137,7 @@ pub struct Bound {
     admin_auth: Option<admin::AdminAuth>,
     log: Option<Log>,
     config_text: Arc<Live<String>>,
-    read_files: LastReadFiles,
+    change_check: LiveChangeCheck,
     servers: Tasks,
     stop_servers: CancellationToken,
     drain: DrainControl,
@@ -212,7 +212,7 @@ pub async fn start(settings: Settings, parts: Parts) -> Result<Bound, BuildError
     let stop_servers = CancellationToken::new();
     let drain = DrainControl::new();
     let config_text = Arc::new(Live::new(config_text));
-    let read_files = Arc::new(Live::new(None));
+    let change_check = Arc::new(Live::new(None));
     let observed = node.clone();
     // An agent without an admin listener needs no routes, and one process may run thousands of agents.
     let mut routes = Router::new();
@@ -224,7 +224,7 @@ pub async fn start(settings: Settings, parts: Parts) -> Result<Bound, BuildError
             log: log.clone(),
             registry: registry.clone(),
             config_text: config_text.clone(),
-            read_files: read_files.clone(),
+            change_check: change_check.clone(),
         });
         if let Role::Proxy(proxy) = &role {
             proxy.set_admin_routes(api.clone());
@@ -262,7 +262,7 @@ pub async fn start(settings: Settings, parts: Parts) -> Result<Bound, BuildError
         admin_auth,
         log,
         config_text,
-        read_files,
+        change_check,
         servers,
         stop_servers,
         drain,

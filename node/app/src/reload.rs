@@ -54,14 +54,14 @@ impl ReloadError {
     }
 }
 
-/// The files of a config, as the node has last read them. The program that reads the files implements this.
-pub trait ReadFiles: Debug + Send + Sync {
-    /// Returns whether the files on the disk differ from these. It blocks on the disk.
-    fn have_changed(&self) -> bool;
+/// Compares the files of a config with those that the node has last read. The program that reads them implements this.
+pub trait ChangeCheck: Debug + Send + Sync {
+    /// It blocks on the disk.
+    fn has_unread_changes(&self) -> bool;
 }
 
 /// `None` if the settings do not come from watched files, as in an embedding program.
-pub(crate) type LastReadFiles = Arc<Live<Option<Arc<dyn ReadFiles>>>>;
+pub(crate) type LiveChangeCheck = Arc<Live<Option<Arc<dyn ChangeCheck>>>>;
 
 impl Bound {
     /// Applies the settings that a running node can change. The others take effect at the next start. Open
@@ -98,7 +98,7 @@ impl Bound {
             admin_auth: self.admin_auth.clone(),
             log: self.log.clone(),
             config_text: self.config_text.clone(),
-            read_files: self.read_files.clone(),
+            change_check: self.change_check.clone(),
         }
     }
 }
@@ -110,7 +110,7 @@ pub struct ReloadHandle {
     admin_auth: Option<AdminAuth>,
     log: Option<Log>,
     pub config_text: Arc<Live<String>>,
-    read_files: LastReadFiles,
+    change_check: LiveChangeCheck,
 }
 
 #[derive(Debug)]
@@ -138,10 +138,10 @@ impl ReloadHandle {
         error
     }
 
-    /// Records the files that the node has read. Call this after it has applied or rejected them, because clients of the
-    /// admin API then stop waiting.
-    pub fn set_read_files(&self, files: Arc<dyn ReadFiles>) {
-        self.read_files.replace(Some(files));
+    /// Call this only after the node has applied or rejected the files that it has read, because clients of the admin API
+    /// then stop waiting.
+    pub fn set_change_check(&self, check: Arc<dyn ChangeCheck>) {
+        self.change_check.replace(Some(check));
     }
 
     /// Applies a deny list, and nothing else.

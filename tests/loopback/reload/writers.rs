@@ -152,6 +152,7 @@ async fn an_open_deny_list_gains_entries_and_loses_none() -> Result {
     p1.node.wait_for_metric(DELAYED, 1.0).await?;
     // Only the removal of agent:old is left for the reload.
     ensure!(!p1.node.process.log().contains("changed: tls.deny"));
+    ensure!(p1.has_unread_changes().await?);
     drop(writer);
     p1.node.process.wait_for_log("changed: tls.deny")?;
     a1.stop()?;

@@ -41,10 +41,10 @@ async fn status(api: Api) -> Json<Status> {
     responses((status = 200, description = "The result of the comparison", body = ReloadState))
 )]
 async fn reload_state(api: Api) -> ApiResult<Json<ReloadState>> {
-    let Some(files) = Option::clone(&api.read_files.now()) else {
+    let Some(check) = Option::clone(&api.change_check.now()) else {
         return Err(not_found("this node does not watch the files of a config"));
     };
-    let compared = disk::run_blocking(Path::new("the config"), move || files.have_changed());
+    let compared = disk::run_blocking(Path::new("the config"), move || check.has_unread_changes());
     let has_unread_changes = compared.await.map_err(|error| {
         let message = format!("cannot examine the files of the config: {error}");
         ErrorResponse(StatusCode::INTERNAL_SERVER_ERROR, message)

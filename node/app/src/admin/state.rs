@@ -12,7 +12,7 @@ use utoipa_axum::router::UtoipaMethodRouter;
 use super::drain::DrainControl;
 use super::error::{ApiResult, not_found};
 use super::rights::Access;
-use crate::reload::LastReadFiles;
+use crate::reload::LiveChangeCheck;
 
 /// Extracts the state in a handler.
 pub(super) type Api = State<Arc<ApiState>>;
@@ -30,7 +30,7 @@ pub(crate) struct ApiState {
     pub(crate) registry: Registry,
     /// The config, without secrets.
     pub(crate) config_text: Arc<Live<String>>,
-    pub(crate) read_files: LastReadFiles,
+    pub(crate) change_check: LiveChangeCheck,
 }
 
 impl ApiState {

@@ -7,8 +7,8 @@
 //! A file that does not respond counts as unchanged, so that it delays no other. Another reload follows when it responds.
 
 mod apply;
+mod change_check;
 mod denials;
-mod read_files;
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -139,8 +139,8 @@ pub(super) struct Update {
     loaded: Result<Resolved, ConfigErrors>,
     /// The files of the `auth` tables in force. Their removals apply even if `loaded` is rejected.
     auth_files: AuthFiles,
-    /// See [`Reading::keeps_texts`].
-    keeps_texts: bool,
+    /// It has no earlier contents in place of a file that was being written, or that did not respond.
+    is_complete: bool,
 }
 
 /// Reads the config.
@@ -194,10 +194,10 @@ impl Reloader {
         })
     }
 
-    /// Connects the reloader with the node, when that has started.
+    /// Connects the reloader with the node, after the node has started.
     pub(super) fn attach(&mut self, node: &ReloadHandle) {
         self.renewals = node.renewals().clone();
-        self.report_read_files(node, !self.is_partly_applied);
+        self.update_change_check(node, !self.is_partly_applied);
     }
 
     /// Waits until the config is to be read. Cancel safe.
@@ -332,6 +332,7 @@ impl Reloader {
         }
         self.pending = None;
         self.files.record_read(scan, &changed, unsettled.is_empty());
+        let mut is_complete = !keeps_texts && files.hung().is_empty();
         let denials = &self.running.denials;
         if let Ok(loaded) = &mut loaded
             && loaded.settings.0.deny.file.as_deref() == denials.file()
@@ -342,13 +343,14 @@ impl Reloader {
                 .any(|file| Some(file.as_path()) == denials.file())
         {
             denials.restore(loaded);
+            is_complete = false;
         }
         self.last_read = files;
         self.set_unsettled(unsettled, node);
         Some(Update {
             loaded,
             auth_files,
-            keeps_texts,
+            is_complete,
         })
     }
 

@@ -212,15 +212,20 @@ impl Scanner {
 }
 
 /// The versions of the files at a read. Any thread can compare them with the disk, without disturbing the [`FileWatch`].
-pub(crate) struct ReadVersions {
+pub(crate) struct Baseline {
     scanner: Scanner,
     versions: Versions,
 }
 
-impl ReadVersions {
-    /// Scans the files, so that it also finds a change whose event has not arrived yet. It blocks on the disk.
-    pub(crate) fn differ_from_disk(&self) -> bool {
-        let on_disk = self.scanner.clone().scan().versions;
+impl Baseline {
+    /// Scans the files, so that it also finds a change whose event has not arrived yet. It blocks on the disk. A file that
+    /// hangs may have changed, so it counts as different.
+    pub(crate) fn differs_from_disk(&self) -> bool {
+        let scan = self.scanner.clone().scan();
+        if scan.scanner.coverage == Coverage::Interrupted {
+            return true;
+        }
+        let on_disk = scan.versions;
         // Only a scanner with events knows which files are open.
         let status = |versions: &Versions, file| versions.get(file).map(|version| version.status);
         differing(&self.versions, &on_disk)
@@ -269,11 +274,12 @@ impl FileWatch {
         self.latest.scanner.clone()
     }
 
-    pub(crate) fn read_versions(&self) -> ReadVersions {
-        ReadVersions {
+    pub(crate) fn baseline(&self) -> Baseline {
+        Baseline {
             scanner: Scanner {
                 watcher: None,
                 activity: Arc::default(),
+                coverage: Coverage::Partial,
                 ..self.scanner()
             },
             versions: self.read.clone(),

@@ -88,8 +88,8 @@ built_from! {
 /// `GET /api/v1/reload`
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ReloadState {
-    /// Whether the config, or a file that it names, has changed since the node last read it. If the node has rejected
-    /// what it read, its status has a problem.
+    /// Whether the config, or a file that it names, has changed since the node last read it. A file whose disk does not
+    /// respond counts as changed. If the node has rejected what it read, its status has a problem.
     pub has_unread_changes: bool,
 }
 

@@ -290,8 +290,15 @@ fn the_reload_of_an_earlier_edit_does_not_complete_a_removal() -> Result {
     proxy.reloads_after(|| proxy.signal("HUP"))?;
     fs::remove_file(&site)?;
     removal.signal("CONT")?;
+    removal.wait_for_log("proxy-1 has not read all changes")?;
 
-    removal.wait_for_log("proxy-1 has not applied the change")
+    // The repeated command changes no file, and must wait all the same.
+    let mut repeated = Process::start(dir, &words(line))?;
+    repeated.wait_for_log("waiting for proxy-1 to apply the change")?;
+    proxy.signal("HUP")?;
+    ensure!(repeated.wait()?.success(), "{}", repeated.log());
+    ensure!(!repeated.log().contains("has not"), "{}", repeated.log());
+    Ok(())
 }
 
 #[test]

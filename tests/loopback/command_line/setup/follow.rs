@@ -513,7 +513,7 @@ async fn a_promotion_is_not_complete_after_another_reload() -> Result {
     fs::write(hosts.path(SECOND), new)?;
     promotion.signal("CONT")?;
     ensure!(promotion.wait()?.success(), "{}", promotion.log());
-    promotion.wait_for_log("proxy-2 has not applied the change")?;
+    promotion.wait_for_log("proxy-2 has not read all changes")?;
     promotion.wait_for_log("proxy-2 is not the source yet")?;
     second.reloads_after(|| second.signal("HUP"))?;
     hosts

@@ -24,7 +24,7 @@ impl Reloader {
         let Update {
             loaded,
             auth_files,
-            keeps_texts,
+            is_complete,
         } = update;
         let running = loaded.as_ref().ok().map(RunningConfig::of);
         let warnings = match &loaded {
@@ -57,7 +57,7 @@ impl Reloader {
         if let Err(error) = node.limit_auth(&auth_files) {
             tracing::error!(target: LOG_TARGET, %error, "cannot apply the removals from tokens_file and client_ca; restart the node");
         }
-        self.report_read_files(node, !keeps_texts);
+        self.update_change_check(node, is_complete);
     }
 
     pub(super) fn failed(&mut self, error: &ReloadError, reason: Reason) {

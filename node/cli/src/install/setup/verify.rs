@@ -165,43 +165,53 @@ impl Running {
         })
     }
 
-    async fn is_reload_outstanding(&self) -> bool {
-        if self.reloaded.is_none() {
-            return false;
+    /// Returns what the node has yet to do before its files are in force, as the words that follow "has not".
+    async fn outstanding_step(&self) -> Result<Option<&'static str>, ClientError> {
+        if self.reloaded.is_some() && self.last_reload().await == self.reloaded {
+            return Ok(Some("applied the change"));
         }
-        if self.last_reload().await == self.reloaded {
-            return true;
-        }
-        // That reload may be for an earlier change, and may have read the files before this run changed them.
+        // A reload may have read the files just before this run changed them. And if this run has changed nothing, it may
+        // repeat one that was interrupted.
         match self.client.get::<ReloadState>("/api/v1/reload").await {
-            Ok(state) => state.has_unread_changes,
-            // A node up to version 0.5.0 cannot tell.
-            Err(ClientError::Refused {
+            Ok(state) if state.has_unread_changes => Ok(Some("read all changes of its files")),
+            // A node up to version 0.5.0 lacks this route.
+            Ok(_)
+            | Err(ClientError::Refused {
                 status: StatusCode::NOT_FOUND,
                 ..
-            }) => false,
-            Err(_) => true,
+            }) => Ok(None),
+            Err(error) => Err(error),
         }
     }
 
-    /// Waits for the expected reload, and returns what keeps the change from applying here or at other proxies.
-    async fn state(&self) -> Vec<Finding> {
-        let (name, mut findings) = (&self.name, Vec::new());
+    /// Waits until the files of the node are in force, or else returns a warning.
+    async fn wait_for_reload(&self) -> Option<Finding> {
+        let name = &self.name;
         let (started, mut progress) = (Instant::now(), Progress::new());
-        while self.is_reload_outstanding().await {
+        loop {
+            let step = match self.outstanding_step().await {
+                Ok(step) => step?,
+                Err(error) => {
+                    return Some(unchecked(name, &error.to_string(), "use `mesh status`"));
+                }
+            };
             if started.elapsed() >= QUIET_WAIT {
                 progress.show(format!("waiting for {name} to apply the change"));
             }
             if started.elapsed() >= RELOAD_MAX {
-                findings.push(Finding::warning(
+                return Some(Finding::warning(
                     "reload",
-                    format!("{name} has not applied the change within {RELOAD_MAX:?}"),
+                    format!("{name} has not {step} within {RELOAD_MAX:?}"),
                     "`mesh status` shows why; with reload_on = \"signal\", reload the node",
                 ));
-                break;
             }
             sleep(POLL_INTERVAL).await;
         }
+    }
+
+    /// Waits for the reload, and returns what keeps the change from applying here or at other proxies.
+    async fn state(&self) -> Vec<Finding> {
+        let mut findings = Vec::from_iter(self.wait_for_reload().await);
         let status = self.client.get::<Status>("/api/v1/status").await;
         for problem in status.map(|it| it.problems).unwrap_or_default() {
             if problem.is(KnownKind::Config) || problem.is(KnownKind::RestartPending) {
