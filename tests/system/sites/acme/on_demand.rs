@@ -176,11 +176,14 @@ async fn a_name_is_renewed_only_while_it_is_announced() -> Result {
     let tables = pebble.tables(&mesh, &[]) + &site;
     mesh.start_proxy(&tables)?;
     mesh.start_agent("gone", &services(&["web"]))?;
-    mesh.nodes[0].wait_for_logs(ISSUED, 2)?;
-    mesh.nodes.clear();
     let file = state_file("gone", "certificate");
+    // An order that ends after the previous certificate has expired is no renewal, so this may take several.
+    probe::until("a renewal", || {
+        read_json(&mesh, &file).is_ok_and(|saved| saved["first_issued_at"].is_i64())
+    })
+    .await?;
+    mesh.nodes.clear();
     let mut certificate = read_json(&mesh, &file)?;
-    assert!(certificate["first_issued_at"].is_i64());
     certificate["first_issued_at"] = json!(0);
     mesh.write(&file, &certificate.to_string())?;
 
