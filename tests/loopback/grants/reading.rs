@@ -132,6 +132,13 @@ async fn users_without_a_grant_see_only_their_streams_and_agents() -> Result {
             "{line}: {output}"
         );
     }
+    // `explain` names the phase of the proxy, which must not change between the two outputs that are compared.
+    probe::eventually("the proxy has joined", || async {
+        let output = command(&fleet, "alice", "explain web-9", 1)?;
+        ensure!(output.contains("proxy-1 serves"), "{output}");
+        Ok(())
+    })
+    .await?;
     // An agent that she may not dial looks like one that does not exist.
     for verb in ["routes", "explain"] {
         let [hidden, absent] = ["web-2", "web-9"].map(|agent| {
