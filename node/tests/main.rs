@@ -11,7 +11,6 @@ mod layout;
 mod library;
 mod metric_tables;
 mod profiles;
-mod released;
 #[allow(deprecated, reason = "checks the released fields of `Loaded`")]
 mod saved;
 #[allow(deprecated, reason = "checks the released fields of `Loaded`")]
