@@ -108,7 +108,7 @@ jobs:
     steps:
       - uses: actions/checkout@v5
         with:
-          # The fleet starts with an earlier release, which is built from its commit.
+          # The fleet starts with the last release, which is built from its commit.
           fetch-depth: 0
           persist-credentials: false
       - uses: ./.github/actions/as-root

@@ -79,7 +79,7 @@ jobs:
     steps:
       - uses: actions/checkout@v5
         with:
-          # The mixed fleets need the commits of the earlier releases.
+          # The mixed fleets need the commit of the last release.
           fetch-depth: 0
           persist-credentials: false
       # For oauth2-proxy.

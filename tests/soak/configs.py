@@ -1,4 +1,4 @@
-"""The members of the fleet, and the files with which they start. Version 0.5.0 accepts all of them."""
+"""The members of the fleet, and the files with which they start. Version 0.6.0 accepts all of them."""
 
 import os
 from pathlib import Path
@@ -52,7 +52,7 @@ GRANTS = f"""
 grant = [
   {{ who = ["user:alice"], may = ["read", "dial", "admin"] }},
   {{ who = ["user:carol", "user:dave", "group:ops"], may = ["dial"], agents = ["db"] }},
-  {{ who = ["ingress:*"], may = ["dial"] }},
+  {{ who = ["ingress:*", "token:ci"], may = ["dial"] }},
 {BOBS_GRANT}]
 """
 
