@@ -8,7 +8,7 @@ from programs import WORK, eventually
 
 KUBECTL = "kubectl -n store"
 PORT = 8090
-AGENTS = {"reader": "--intercept-all --close-earlier", "writer": "--volumes write"}
+AGENTS = {"reader": "--volumes read --intercept-all --close-earlier", "writer": "--volumes write"}
 
 
 @once

@@ -262,7 +262,7 @@ class Volumes(Case):
         self.addCleanup(self.restore_writer)
         with installation.user("dev-dave").start(self.command("writer", script)) as session:
             session.wait_for("is-open\n")
-            store.install("writer", "--volumes none")
+            store.install("writer", "")
             installation.refresh_files("mesh-writer")
             eventually(lambda: self.assertIn("needs the option --volumes read", self.in_session("writer", "true").stderr))
             session.child.communicate(b"\n", PATIENCE_SECONDS)

@@ -82,7 +82,7 @@ settings! {
         /// The access of sessions to the persistent volumes of the workload's pod.
         ///
         /// It needs `kubernetes.tap`, and applies to all users in `who`.
-        pod_volumes: PodVolumeAccess = PodVolumeAccess::Read => PodVolumeAccess::setting().live(),
+        pod_volumes: PodVolumeAccess = PodVolumeAccess::None => PodVolumeAccess::setting().live(),
         /// The ports of localhost that lead to the agent's localhost in sessions.
         ///
         /// `agent.allow` or a `[[service]]` must cover each of them.

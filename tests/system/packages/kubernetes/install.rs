@@ -207,11 +207,11 @@ fn rights_of_the_tap_follow_their_policy() -> Result {
 fn writing_and_unflagged_requests_need_their_options() -> Result {
     let dir = files()?;
     for (option, volumes, takes_all) in [
-        ("", "read", false),
-        (" --volumes none", "none", false),
+        ("", "none", false),
+        (" --volumes read", "read", false),
         (" --volumes write", "write", false),
-        (" --intercept-all", "read", true),
-        (" --close-earlier", "read", false),
+        (" --intercept-all", "none", true),
+        (" --close-earlier", "none", false),
     ] {
         let (manifests, notes) =
             install(&dir, &format!("agent.join --develop shop --tap{option}"))?;

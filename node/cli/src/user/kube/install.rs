@@ -339,8 +339,15 @@ impl InstallArgs {
                 );
             }
         }
+        if self.access.is_some() || !self.develop.is_empty() {
+            notes.push(
+                "the users of --who also need a grant at the proxies to dial this agent".into(),
+            );
+        }
         if !self.develop.is_empty() {
-            notes.push("every user whom the proxies let dial this agent can reach the Services of --develop; grants restrict that".into());
+            notes.push(
+                "grants alone decide who can reach the Services of --develop; --who decides who can start a session".into(),
+            );
         }
         if !self.pod_ports.is_empty() {
             notes.push("all users of --who can use the sidecars of --pod-ports, which often need no password, also without --secrets-for".into());

@@ -101,8 +101,9 @@ mod tests {
             write: false,
         }];
         let mut sessions = SessionsConfig::default();
-        assert!(pod_volumes(&sessions, &table, &pod).volumes.is_empty());
         sessions.kubernetes.tap_image = Some("mesh".into());
+        assert!(pod_volumes(&sessions, &table, &pod).volumes.is_empty());
+        table.pod_volumes = PodVolumeAccess::Read;
         let offer = pod_volumes(&sessions, &table, &pod);
         assert_eq!(offer.volumes.len(), VOLUMES_MAX - 1);
         for (path, why) in [
@@ -113,7 +114,7 @@ mod tests {
         ] {
             assert!(offer.withheld[Path::new(path)].contains(why), "{path}");
         }
-        table.pod_volumes = PodVolumeAccess::None;
+        sessions.kubernetes.tap_image = None;
         assert!(pod_volumes(&sessions, &table, &pod).volumes.is_empty());
     }
 }

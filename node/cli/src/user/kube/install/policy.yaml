@@ -85,7 +85,7 @@ spec:
       expression: >-
         variables.files.all(c,
           c.name.matches({writable_name}) || c.?volumeMounts.orValue([]).all(mount, mount.?readOnly.orValue(false)))
-    - message: the agent may not read volumes with `mesh kube install --volumes none`
+    - message: the agent may read volumes only with `mesh kube install --volumes read` or `write`
       expression: >-
         {may_read} || !variables.names.exists(name, name.matches({files_name}))
     - message: the agent may write to volumes only with `mesh kube install --volumes write`

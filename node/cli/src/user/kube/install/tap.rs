@@ -14,7 +14,7 @@ const SERVICE_ACCOUNT: &str = "mesh-agent";
 
 #[derive(Debug, Args)]
 pub(super) struct TapArgs {
-    /// Let sessions intercept the workloads of --develop and read their persistent volumes, by ephemeral containers.
+    /// Let sessions intercept the workloads of --develop, by ephemeral containers.
     #[arg(long, requires = "develop")]
     tap: bool,
     /// Let sessions also intercept requests without their flag, and whole connections.
@@ -23,8 +23,8 @@ pub(super) struct TapArgs {
     /// Let sessions close the quiet connections from before an intercept, which can cut the requests of others.
     #[arg(long, requires = "tap")]
     close_earlier: bool,
-    /// The access of all users of --who to those volumes.
-    #[arg(long, value_name = "ACCESS", default_value = "read", requires = "tap")]
+    /// The access of all users of --who to the persistent volumes of those workloads.
+    #[arg(long, value_name = "ACCESS", default_value = "none", requires = "tap")]
     volumes: VolumeAccess,
 }
 
@@ -120,7 +120,7 @@ impl TapArgs {
         };
         notes.push(format!(
             "all users of --who can {verb} the claims of the workloads of --develop, such as the files of databases, \
-             also without --secrets-for; --volumes none prevents that"
+             also without --secrets-for"
         ));
         notes
     }
