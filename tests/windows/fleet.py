@@ -16,9 +16,7 @@ PROXY = "proxy.example.com:7443"
 CA = WORK / "certs"
 LOGINS = DRIVE_C / "users/root/AppData/Local/mesh"
 ALLOW = ["127.0.0.1:*", "[::1]:*", "localhost:*", "udp:127.0.0.1:*", "udp:localhost:*"]
-PROXY_CONFIG = """
-include = "proxy.d"
-
+GRANTS = """
 [[grant]]
 who = ["user:*", "ingress:*"]
 may = ["dial"]
@@ -26,6 +24,9 @@ may = ["dial"]
 [[grant]]
 who = ["user:alice"]
 may = ["admin"]
+"""
+PROXY_CONFIG = """
+include = "proxy.d"
 
 [[ingress]]
 kind = "http"
@@ -66,7 +67,7 @@ def serial(join_file):
 def start_proxy(name, port, config="", peer=None):
     bundle("proxy", name, WORK, proxy=peer)
     quic = f'[quic]\nlisten = "{PROXY_HOST}:{port}"\n'
-    (WORK / f"{name}.toml").write_text(f'join = "{name}.join"\n{config}\n{quic}')
+    (WORK / f"{name}.toml").write_text(f'join = "{name}.join"\n{config}\n{GRANTS}\n{quic}')
     proxy = Process(*PUBLIC, *LINUX, "--config", f"{name}.toml")
     proxy.wait_for("proxy started")
     return proxy

@@ -17,7 +17,7 @@ use crate::subjects::cluster::{
     PROXIES, ProxyAddresses, addresses, create_cluster, local, proxy_name, quic_addresses,
     start_proxy,
 };
-use crate::subjects::node::{binary, certs, node_command};
+use crate::subjects::node::{USER_GRANT, binary, certs, node_command};
 
 /// The address of `mesh forward`, for TCP and UDP. All fixed ports are below the ephemeral range.
 pub(super) const FORWARD: SocketAddr = local(1600);
@@ -69,7 +69,7 @@ impl Fleet {
         for index in 0..PROXIES {
             let at = addresses(index);
             let config = format!(
-                "agent_connection_count = {count}\nagent_rebalance = false\n\
+                "agent_connection_count = {count}\nagent_rebalance = false\n{USER_GRANT}\
                  [[site]]\nname = \"*\"\nagent = \"{route}\"\ntarget = \"{http}\"\n\
                  [[ingress]]\nkind = \"sites\"\nlisten = \"{}\"\nopen = true\n\
                  [[ingress]]\nkind = \"tcp\"\nlisten = \"{}\"\nagent = \"{route}\"\ntarget = \"{tcp}\"\n\

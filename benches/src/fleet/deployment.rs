@@ -204,7 +204,8 @@ fn proxy_config(index: usize, drain_seconds: Option<u32>) -> String {
     });
     let http = addresses(index).http;
     format!(
-        "agent_connection_count = {CONNECTIONS}\n{drain}[[ingress]]\nkind = \"http\"\nlisten = \"{http}\"\n"
+        "agent_connection_count = {CONNECTIONS}\n{drain}[[ingress]]\nkind = \"http\"\nlisten = \"{http}\"\n\
+         [[grant]]\nwho = [\"ingress:{http}\"]\nmay = [\"dial\"]\n"
     )
 }
 

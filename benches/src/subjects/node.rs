@@ -183,7 +183,7 @@ impl Node {
             dir.join("proxy.toml"),
             format!(
                 "role = \"proxy\"\n{PROXY_TLS}[quic]\nlisten = \"{quic}\"\n\
-                 advertise = [\"{dialled}\"]\n{limits}{shards}\
+                 advertise = [\"{dialled}\"]\n{limits}{shards}{USER_GRANT}\
                  [[ingress]]\nlisten = \"{entry}\"\nconnections_max = {connections_max}\n{open}{ingress}"
             ),
         )?;
@@ -238,6 +238,9 @@ fn target(place: &Place) -> String {
 pub(crate) const PROXY_TLS: &str =
     "[tls]\nca = \"ca.pem\"\ncert = \"proxy-1.pem\"\nkey = \"proxy-1.key\"\n";
 pub(crate) const AGENT_TLS: &str = "[tls]\nca = \"ca.pem\"\ncert = \"a1.pem\"\nkey = \"a1.key\"\n";
+
+/// The grant of the user who runs `mesh forward`.
+pub(crate) const USER_GRANT: &str = "[[grant]]\nwho = [\"user:alice\"]\nmay = [\"dial\"]\n";
 
 /// Creates an authority, and certificates of a proxy `proxy-1` and an agent `a1`.
 pub(crate) fn certificates(dir: &Path) -> anyhow::Result<()> {

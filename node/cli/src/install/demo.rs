@@ -51,6 +51,18 @@ agent = "{}"
 target = "service:share"
 "#;
 
+/// The grants of both proxies, whose ingresses listen only on the loopback address.
+const GRANTS: &str = r#"
+[[grant]]
+who = ["ingress:*"]
+may = ["dial"]
+agents = ["*"]
+
+[[grant]]
+who = ["user:demo"]
+may = ["dial", "read"]
+"#;
+
 /// Arguments of `mesh demo`.
 #[derive(Debug, Args)]
 pub struct DemoArgs {
@@ -319,7 +331,7 @@ async fn start_proxy(
         r#"role = "proxy"
         quic = {{ listen = "127.0.0.1:0" }}
         proxy = {{ group = "demo", peers = {peers:?}, drain_notice = "0s", drain_deadline = "2s" }}
-        {sections}"#
+        {sections}{GRANTS}"#
     );
     let settings = load(identities, name, &config)?;
     Proxy::from_settings(settings, ProxyParts::new())
