@@ -147,16 +147,21 @@ jobs:
     env:
       KUBECONFIG: /tmp/kind.yaml
       MESH_TEST_IMAGE: mesh:test
+      MESH_TEST_RELEASED_IMAGE: mesh:released
       MESH_TEST_NODE: /tmp/mesh
     steps:
       - uses: actions/checkout@v5
         with:
+          fetch-depth: 0
           persist-credentials: false
       - run: docker build --tag "$MESH_TEST_IMAGE" --file deploy/docker/Dockerfile .
+      - run: |
+          cd "$(tests/tools/released 0.6.0 --source)/source"
+          docker build --tag "$MESH_TEST_RELEASED_IMAGE" --file deploy/docker/Dockerfile .
       - run: docker cp --follow-link "$(docker create "$MESH_TEST_IMAGE"):/usr/bin/mesh" "$MESH_TEST_NODE"
       # The runner's image has kind, kubectl and helm.
       - run: kind create cluster --wait 5m
-      - run: kind load docker-image "$MESH_TEST_IMAGE"
+      - run: kind load docker-image "$MESH_TEST_IMAGE" "$MESH_TEST_RELEASED_IMAGE"
       - uses: ./.github/actions/as-root
         with:
           run: tests/kubernetes/run

@@ -2,7 +2,7 @@
 #
 # An empty key means none, or off. For a section, and for a value that the chart cannot do without, it means the default.
 # - Names, sizes and numbers that the chart needs keep their defaults, as do the Service's `type` and `protocols`.
-# - An empty agent.who, agent.access.group or agent.tap.volumes means no user, no group or no volumes.
+# - An empty agent.who or agent.access.group means no user or no group. An empty proxy.dialers counts as not set.
 # - With an empty `resources` or `podSecurityContext`, or an empty key in them, the pods do not get that setting.
 # - An empty required key in a list's entry is an error, and so is an empty claim of `sso`.
 
@@ -27,14 +27,15 @@ proxy:
   replicas: 1
   # Has ca.pem, and for each replica its files of `mesh certs issue`: proxy-0.pem, proxy-0.key, and so on.
   secret: proxy-certs
+  # The users, groups and tokens that may reach the targets of all agents, as in ["user:dev-*", "group:ops", "token:ci"].
+  # All others need a grant in `config`. With tokens, sessions or kubectl you must set it, to [] if `config` has all grants.
+  dialers:
   # Has the file `tokens`. Adds the Service `users`, through which pods with a token reach agents.
   tokensSecret: ""
   # Has the file `key` of an ACME external account binding. In `config`, set eab_key_file = "/etc/mesh/eab/key".
   eabSecret: ""
   # Accepts kubectl on port 8443, for agents of other releases. agent.access implies it.
   kubectlIngress: false
-  # Limits users without a grant of `read` or `admin` to their own streams and the agents that they may dial.
-  readNeedsGrant: false
   # Also enforces the deny lists of peers, such as the proxies of other releases. That gives a stolen proxy more power.
   adoptDenials: false
   # Files that `config` can name, as in { error.html: TEXT } for error_page = "error.html". A change restarts no pod.
@@ -114,6 +115,7 @@ agent:
   # Further destinations that the agent may dial, as in ["*.svc.cluster.local:80"].
   allow: []
   # The users of `access` and `develop`, as user:NAME or group:NAME; a star matches any text.
+  # They also need a grant at the proxies, such as that of proxy.dialers.
   who: ["user:dev-*"]
   # Lets them use kubectl, in the group mesh:GROUP. They have the rights that you bind to it.
   access:
@@ -129,16 +131,15 @@ agent:
   podPorts: []
   # The users whose sessions also get the values of Secrets.
   secretsFor: []
-  # Lets sessions intercept those workloads and mount their persistent volumes, by ephemeral containers.
-  # It needs Kubernetes 1.30.
+  # Lets sessions intercept those workloads, by ephemeral containers. It needs Kubernetes 1.30.
   tap:
     enabled: false
     # Also requests without the session's flag, and whole connections.
     interceptAll: false
     # Lets sessions close the quiet connections from before an intercept, which can cut the requests of others.
     closeEarlier: false
-    # none, read or write
-    volumes: read
+    # The access of all users of `who` to the persistent volumes of those workloads: none, read or write.
+    volumes: none
   # The node fits its buffers into the memory limit.
   resources:
     requests: { cpu: 50m, memory: 64Mi }
@@ -174,7 +175,6 @@ sso:
   # The addresses that users dial after a login; by default, `host` with proxy.service.port.
   proxies: []
   # The groups that may reach the targets of all agents. Write narrower grants in proxy.config instead.
-  # The first grant for users or groups locks out the users with join files, until a grant names them too.
   dialGroups: []
   # The OpenID Connect provider of people. Leave it empty if only jobs log in.
   issuer: ""

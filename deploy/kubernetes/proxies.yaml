@@ -27,6 +27,11 @@ data:
     listen = "0.0.0.0:8443"
     auth = { users = true }
 
+    [[grant]]                           # other users and tokens reach nothing
+    who = ["user:dev-*", "token:ci"]
+    may = ["dial"]
+    agents = ["*"]
+
     [metrics]
     listen = "0.0.0.0:7481"
 

@@ -68,8 +68,8 @@ def manual(heading):
 
 @functools.cache
 def released_chart():
-    """The directory of the chart of 0.3.0."""
-    directory = subprocess.check_output([REPOSITORY / "tests/tools/released", "0.3.0", "--source"], text=True)
+    """The directory of the chart of 0.6.0."""
+    directory = subprocess.check_output([REPOSITORY / "tests/tools/released", "0.6.0", "--source"], text=True)
     return Path(directory.strip()) / "source/deploy/helm"
 
 
@@ -124,6 +124,9 @@ def proxies():
     kustomization = manifests / "kustomization.yaml"
     text = re.sub("newName: .*", f"newName: {name}", kustomization.read_text())
     kustomization.write_text(re.sub("newTag: .*", f'newTag: "{tag}"', text))
+    # The tests of the agents' own rules need users whom only the proxies admit.
+    config = manifests / "proxies.yaml"
+    config.write_text(config.read_text().replace('"user:dev-*"', '"user:dev-*", "user:carol", "user:guest"'))
     operator.run(manual("Proxies"))
 
 

@@ -12,13 +12,14 @@ from programs import WORK, Person
 DIRECTORY = WORK / "chart"
 shutil.copytree(REPOSITORY / "deploy", DIRECTORY / "deploy")
 TEMPLATE = "helm template mesh deploy/helm --namespace mesh"
-TAP = "agent.develop={shop},agent.tap.enabled=true"
+TAP = "agent.develop={shop},agent.tap.enabled=true,proxy.dialers={user:dev-*}"
+IDENTITY = "--set tls.cert=certs/proxy-0.pem --set tls.key=certs/proxy-0.key --set quic.advertise=127.0.0.1:7443"
 MONITORING = "prometheusRule.enabled=true,grafanaDashboard.enabled=true"
 EVERYTHING = f"{TAP},agent.access.enabled=true,signer.enabled=true,serviceMonitor.enabled=true,proxy.tokensSecret=tokens"
 
 SCHEMA = json.loads((DIRECTORY / "deploy/helm/values.schema.json").read_text())
 ALL_PARTS = {
-    "proxy": {"tokensSecret": "tokens"},
+    "proxy": {"tokensSecret": "tokens", "dialers": ["user:dev-*"]},
     "agent": {"develop": ["shop"], "tap": {"enabled": True}, "access": {"enabled": True}},
     "signer": {"enabled": True},
     "serviceMonitor": {"enabled": True},
@@ -144,7 +145,7 @@ class Chart(unittest.TestCase):
     def test_agrees_with_the_kustomization(self):
         author.run("sed -i 's/# - monitoring/- monitoring/' deploy/kubernetes/kustomization.yaml")
         values = "proxy.replicas=3,proxy.tokensSecret=tokens,proxy.kubectlIngress=true,serviceMonitor.enabled=true"
-        chart, other = objects(f"{TEMPLATE} --set {values}"), objects("kubectl kustomize deploy/kubernetes")
+        chart, other = objects(f"{TEMPLATE} --set '{values},proxy.dialers={{user:dev-*,token:ci}}'"), objects("kubectl kustomize deploy/kubernetes")
         # The chart's agent is that of `mesh kube install`.
         self.assert_agree(chart, other, "^(Namespace|Role|ServiceAccount|Deployment|ConfigMap.*agent)")
 
@@ -162,7 +163,7 @@ class Chart(unittest.TestCase):
             ("agent.join --develop a --extra-kinds Rollout,Revision", "agent.develop={a},agent.extraKinds={Rollout,Revision}"),
             (tap, TAP),
             (f"{tap} --close-earlier", f"{TAP},agent.tap.closeEarlier=true"),
-            (f"{tap} --volumes none", f"{TAP},agent.tap.volumes=none"),
+            (f"{tap} --volumes read", f"{TAP},agent.tap.volumes=read"),
             (f"{tap} --volumes write --intercept-all", f"{TAP},agent.tap.volumes=write,agent.tap.interceptAll=true"),
             ("agent.join --secret prod", "agent.secret=prod"),
         ):
@@ -316,7 +317,6 @@ class Chart(unittest.TestCase):
             self.assertEqual(config[re.sub("([A-Z])", r"_\1", name).lower()], sso[name], name)
 
     def test_site_of_single_sign_on_takes_no_rights_from_ingresses(self):
-        identity = "--set tls.cert=certs/proxy-0.pem --set tls.key=certs/proxy-0.key --set quic.advertise=127.0.0.1:7443"
         for further, expected in (
             ("# dial_needs_grant = true", []),
             ("[proxy]\ndial_needs_grant = true", ["ingress:*"]),
@@ -325,7 +325,7 @@ class Chart(unittest.TestCase):
             with self.subTest(further):
                 sso = {"host": "proxy.example.com", "dialGroups": ["ops"], "issuer": "https://id.test", "clientId": "a", "domain": "a.test"}
                 chart = objects(f"{TEMPLATE} -f -", {"signer": {"enabled": True}, "sso": sso, "proxy": {"config": SITES + further}})
-                config = self.effective_config("proxy", chart["ConfigMap/mesh/proxy"]["data"], identity)
+                config = self.effective_config("proxy", chart["ConfigMap/mesh/proxy"]["data"], IDENTITY)
                 (site,) = config["site"]
                 self.assertEqual(site, site | {"name": sso["host"], "path": "/.well-known/mesh", "target": "service:sso"})
                 self.assertEqual(sorted(it["who"][0] for it in config["grant"]), ["group:ops", *expected])
@@ -333,13 +333,12 @@ class Chart(unittest.TestCase):
                 self.assertEqual(signer["sso"]["proxies"], ["proxy.example.com:7443"])
 
     def test_client_for_websites_gives_the_proxies_a_login_url(self):
-        identity = "--set tls.cert=certs/proxy-0.pem --set tls.key=certs/proxy-0.key --set quic.advertise=127.0.0.1:7443"
         wiki = "[[site]]\nname = 'wiki.test'\nagent = 'a1'\ntarget = 'service:wiki'\nauth = { sso = ['group:ops'] }\n"
         proxy = {"config": f"{SITES}trusted_proxies = ['10.0.0.0/8']\n{wiki}"}
         for port, url in (None, "https://login.test"), (8443, "https://login.test:8443"):
             sso = {"host": "login.test", "webClientId": "mesh-web", "webPort": port}
             chart = objects(f"{TEMPLATE} -f -", {"sso": sso, "proxy": proxy})
-            config = self.effective_config("proxy", chart["ConfigMap/mesh/proxy"]["data"], identity)
+            config = self.effective_config("proxy", chart["ConfigMap/mesh/proxy"]["data"], IDENTITY)
             self.assertEqual([it.get("login_url") for it in config["site"]], [url, None])
 
     def test_values_of_an_earlier_release_need_no_sso(self):
@@ -356,7 +355,7 @@ class Chart(unittest.TestCase):
             (["UDP", "TCP"], True, {"agents": ["7443/TCP", "8443/TCP", "53/TCP"], "agents-udp": ["7443/UDP", "53/UDP"]}),
         ):
             proxy = {"service": {"protocols": protocols, "extraPorts": extra}, "udpService": {"enabled": is_split}}
-            self.assertEqual(ports(public_services({"proxy": proxy | {"kubectlIngress": True}})), expected)
+            self.assertEqual(ports(public_services({"proxy": proxy | {"kubectlIngress": True, "dialers": []}})), expected)
 
     def test_service_for_udp_inherits_all_but_the_node_port(self):
         shared = {"loadBalancerSourceRanges": ["10.0.0.0/8"], "loadBalancerClass": "a", "externalTrafficPolicy": "Cluster"}
@@ -394,7 +393,7 @@ class Chart(unittest.TestCase):
         nothing = {"requests": None, "limits": None}
         none = {f"{part}.enabled": False for part in ("proxy", "agent", "networkPolicy")}
         none |= {f"{part}.resources": nothing for part in ("proxy", "agent", "signer")}
-        none |= {"agent.who": [], "agent.tap.volumes": "none"}
+        none |= {"agent.who": []}
         # These have no other spelling for none.
         removed = {
             "podSecurityContext": "runAsUser: 65532",
@@ -418,6 +417,9 @@ class Chart(unittest.TestCase):
             with self.subTest(name):
                 # The tap is rejected without namespaces.
                 base = without(ALL_PARTS, ("agent", "tap")) if name == "agent.develop" else ALL_PARTS
+                # Without proxy.dialers, so are tokens, sessions and kubectl.
+                if name in ("proxy", "proxy.dialers"):
+                    base = {}
                 output = render(merged(base, nested(path, None)))
                 if name in removed:
                     self.assertIn(removed[name], usual)
@@ -452,7 +454,7 @@ class Chart(unittest.TestCase):
             self.assertEqual([it["pod_volumes"] for it in config.get("workload", [])], ["none"] if rules else [])
             self.assertEqual([it.get("groups", []) for it in config["kubernetes"].get("access", [])], [[]] if rules else [])
 
-    def test_values_of_0_3_0_give_the_same_rights_and_restrictions(self):
+    def test_values_of_0_6_0_give_the_same_rights_and_restrictions(self):
         # With --reuse-values, Helm replaces the chart's defaults with those of the release.
         shutil.copytree(DIRECTORY / "deploy/helm", DIRECTORY / "reused")
         shutil.copy(released_chart() / "values.yaml", DIRECTORY / "reused")
@@ -461,36 +463,57 @@ class Chart(unittest.TestCase):
 
         def essentials(chart, values):
             items = objects(f"helm template mesh {chart} --namespace mesh --set image.tag=v1 -f -", values)
-            for item in map(comparable, items.values()):
-                spec = item.get("spec", {})
-                for config in item.get("data", {}).values():
-                    if isinstance(config, dict):
-                        # The node derives this from its memory limit.
-                        config.pop("quic", None)
-                if item["kind"] == "Service":
-                    item["metadata"].setdefault("annotations", {}).pop("argocd.argoproj.io/sync-options", None)
-                for claim in spec.get("volumeClaimTemplates", []):
-                    claim |= {"apiVersion": "v1", "kind": "PersistentVolumeClaim"}
-                if item["kind"] == "Deployment":
-                    container = spec["template"]["spec"]["containers"][0]
-                    container["env"] = [it for it in container.get("env", []) if it["name"] != "MESH_INSTALLED_BY"]
-                if item["metadata"]["name"] == "mesh-develop" and "rules" in item:
-                    # Sessions read these owners of pods, which reveal no more than the pods.
-                    for rule in item["rules"]:
-                        rule["resources"] = [it for it in rule["resources"] if it not in ("replicasets", "replicationcontrollers")]
-                    item["rules"] = sorted(
-                        (it["apiGroups"], it["resources"], it.get("resourceNames", []), verb)
-                        for it in item["rules"] if it["resources"] for verb in it["verbs"]
-                    )
-            return items
+            return {key: comparable(item) for key, item in items.items()}
 
         service = {"annotations": {"a": "1"}, "nodePort": 30443, "extraPorts": [{"name": "dns", "port": 53, "protocol": "UDP"}]}
         published = {"proxy": {"service": service}, "agent": {"extraEnv": [{"name": "A", "value": "1"}]}}
-        for values in {}, ALL_PARTS, unconfined, openshift, published:
+        parts = merged(ALL_PARTS, {"agent": {"tap": {"volumes": "read"}}}) | {"proxy": {"tokensSecret": "tokens", "readNeedsGrant": True}}
+        for values in {}, parts, unconfined, openshift, published:
             before = essentials(released_chart(), values)
             for chart in "deploy/helm", "reused":
                 with self.subTest(chart=chart, values=values):
-                    self.assertEqual(essentials(chart, values), before)
+                    self.assertEqual(essentials(chart, merged(values, {"proxy": {"dialers": []}})), before)
+
+    def test_tokens_sessions_and_kubectl_need_dialers(self):
+        for value in "proxy.tokensSecret=tokens", "agent.develop={shop}", "agent.access.enabled=true", "proxy.kubectlIngress=true":
+            with self.subTest(value):
+                command = f"{TEMPLATE} --set '{value}'"
+                for unset in "", "--set proxy.dialers=null":
+                    result = author.attempt(f"{command} {unset}")
+                    self.assertEqual((result.returncode, result.stdout), (1, ""))
+                    self.assertIn("proxy.dialers is not set", result.stderr)
+                self.assertNotIn("[[grant]]", author.run(f"{command} --set-json 'proxy.dialers=[]'"))
+                author.run(f"{command} --set proxy.enabled=false")
+
+    def test_only_dialers_get_a_grant(self):
+        dialers = ["user:alice", "group:ops", "token:ci-*"]
+        values = {"proxy": {"dialers": dialers}, "agent": {"develop": ["shop"], "who": ["user:bob"]}}
+        config = self.effective_config("proxy", objects(f"{TEMPLATE} -f -", values)["ConfigMap/mesh/proxy"]["data"], IDENTITY)
+        self.assertEqual(config["grant"], [{"who": dialers, "may": ["dial"], "agents": ["*"]}])
+        self.assertNotIn("[[grant]]", author.run(TEMPLATE))
+
+    def test_tap_opens_no_volumes_by_default(self):
+        chart = objects(f"{TEMPLATE} --set '{TAP}'")
+        config = self.effective_config("agent", chart["ConfigMap/mesh/mesh-agent"]["data"])
+        self.assertEqual([it["pod_volumes"] for it in config["workload"]], ["none"])
+        self.assertNotIn("true ||", json.dumps(chart["ValidatingAdmissionPolicy//mesh-tap"]))
+
+    def test_false_is_ignored_for_rules_that_always_apply(self):
+        variables = [{"name": f"MESH__PROXY__{name}", "value": "false"} for name in ("READ_NEEDS_GRANT", "END_REVOKED")]
+        for text in (
+            "[proxy]\nread_needs_grant = false\nend_revoked=false # why\nadopt_denials = false\n",
+            "proxy.read_needs_grant = false\nproxy.end_revoked = false\nproxy.adopt_denials = false\n",
+            'proxy = { "read_needs_grant" = false, end_revoked = false, adopt_denials = false }\n',
+        ):
+            with self.subTest(text):
+                proxy = {"readNeedsGrant": False, "config": text, "extraEnv": variables}
+                agent = {"config": "[agent]\nend_revoked = false\n"}
+                chart = objects(f"{TEMPLATE} -f -", {"proxy": proxy, "agent": agent})
+                config = self.effective_config("proxy", chart["ConfigMap/mesh/proxy"]["data"], IDENTITY)["proxy"]
+                self.assertEqual({config["read_needs_grant"], config["end_revoked"]}, {True})
+                self.assertFalse(config["adopt_denials"])
+                self.assertNotIn("MESH__PROXY__", json.dumps(chart["StatefulSet/mesh/proxy"]))
+                self.assertEqual(chart["ConfigMap/mesh/mesh-agent"]["data"]["extra.toml"], agent["config"])
 
     def test_own_options_of_argo_cd_keep_server_side_apply(self):
         key = "argocd.argoproj.io/sync-options"
@@ -499,12 +522,11 @@ class Chart(unittest.TestCase):
             self.assertEqual(items["Service/mesh/agents"]["metadata"]["annotations"][key], expected)
 
     def test_proxies_accept_restrictions_and_files(self):
-        identity = "--set tls.cert=certs/proxy-0.pem --set tls.key=certs/proxy-0.key --set quic.advertise=127.0.0.1:7443"
         site = '[[site]]\nname = "a.test"\nagent = "web-*"\nstandby = "spare"\nprefer = "near"\ntarget = "a:80"\nopen = true\n'
         proxy = {"readNeedsGrant": True, "adoptDenials": True, "config": f'{SITES}error_page = "error.html"\n{site}'}
         before, after = (objects(f"{TEMPLATE} -f -", {"proxy": proxy | {"files": {"error.html": it}}}) for it in ("a", "{{status}}\n"))
         self.assertEqual({key for key in before if before[key] != after[key]}, {"ConfigMap/mesh/proxy"})
-        config = self.effective_config("proxy", after["ConfigMap/mesh/proxy"]["data"], identity)
+        config = self.effective_config("proxy", after["ConfigMap/mesh/proxy"]["data"], IDENTITY)
         self.assertEqual(config["proxy"], config["proxy"] | {"read_needs_grant": True, "adopt_denials": True})
         self.assertRegex(config["ingress"][0]["error_page"], "error.html$")
 
@@ -563,6 +585,9 @@ class Chart(unittest.TestCase):
             # In a values file, YAML reads 1.0 as 1, and 0123456 as 42798.
             ("image.tag=1", "tag"),
             ("agent.who={agent:*}", "who"),
+            ("proxy.dialers={alice}", "dialers"),
+            # Such a grant would close all other sites and ports.
+            ("proxy.dialers={ingress:*}", "dialers"),
             ("agent.access.group=system:masters", "group"),
             ("agent.tap.enabled=true", "name at least one"),
             ("agent.extraKinds={Rollout}", "name at least one"),

@@ -1,4 +1,4 @@
-"""Upgrades from the chart of 0.3.0, and changes of the public ports. The releases have namespaces of their own."""
+"""Upgrades from 0.6.0, rollbacks, and changes of the public ports. The releases have namespaces of their own."""
 
 import contextlib
 import json
@@ -17,6 +17,7 @@ DIRECTORY.mkdir()
 CHART = REPOSITORY / "deploy/helm"
 APPLICATION = {"application"}
 TARGET = "web.mesh-upgrade.svc.cluster.local:80"
+RELEASED_IMAGE = os.environ["MESH_TEST_RELEASED_IMAGE"]
 PORT, NEW_PORT, SITE_PORT = 7444, 7445, 8091
 SITE = f"""
 [[ingress]]
@@ -40,6 +41,11 @@ def is_helm_3():
 def client_side():
     """The option with which Helm 4 installs a release as Helm 3 does."""
     return "" if is_helm_3() else "--server-side=false"
+
+
+def image_options(image):
+    repository, _, tag = image.rpartition(":")
+    return f"--set image.repository={repository} --set-string image.tag={tag}"
 
 
 def services(namespace):
@@ -125,13 +131,6 @@ class WithoutPods(unittest.TestCase):
             self.assertEqual(ports("mesh-ports"), {"agents": {f"7443/{it}" for it in protocols}})
             self.assertEqual(identity("mesh-ports")[:2], before[:2])
 
-    def test_rollback_to_0_3_0_keeps_the_ports(self):
-        pair = [{"name": "a", "port": 53, "protocol": "UDP"}, {"name": "b", "port": 53}]
-        self.install(f"{client_side()} --set-json 'proxy.service.extraPorts={json.dumps(pair)}'")
-        before = services("mesh-ports")["agents"]["spec"]
-        operator.run(f"{self.HELM} upgrade mesh {CHART} --reuse-values; {self.HELM} rollback mesh")
-        self.assertEqual(services("mesh-ports")["agents"]["spec"], before)
-
     def test_notes_report_an_empty_key_that_removes_a_protection(self):
         command = f"{self.HELM} install mesh {CHART} --dry-run=client --set"
         for key in "podSecurityContext", "networkPolicy.enabled", "agent.resources":
@@ -140,20 +139,20 @@ class WithoutPods(unittest.TestCase):
 
     def lose_tcp(self):
         before = self.install(client_side())
-        operator.run(f"{self.HELM} upgrade mesh {released_chart()} --set proxy.service.port=443")
+        operator.run(f"{self.HELM} upgrade mesh {released_chart()} --set proxy.service.port=443,proxy.service.uncheckedRevision=-1")
         self.assertEqual(ports("mesh-ports"), {"agents": {"443/UDP"}})
         return before
 
     def test_lost_port_is_restored(self):
         before = self.lose_tcp()
-        command = f"{self.HELM} upgrade mesh {CHART} --reuse-values"
+        command = f"{self.HELM} upgrade mesh {CHART} --set proxy.service.port=443"
         self.assertTrue(upgrade(command))
         self.assertEqual((ports("mesh-ports"), identity("mesh-ports")), ({"agents": {"443/UDP", "443/TCP"}}, before))
         self.assertIn("agents must have 443/UDP 443/TCP.", operator.run(command))
 
     def test_service_with_a_lost_port_is_split(self):
         self.lose_tcp()
-        self.assertTrue(upgrade(f"{self.HELM} upgrade mesh {CHART} --reuse-values --set proxy.udpService.enabled=true"))
+        self.assertTrue(upgrade(f"{self.HELM} upgrade mesh {CHART} --set proxy.service.port=443,proxy.udpService.enabled=true"))
         self.assertEqual(ports("mesh-ports"), {"agents": {"443/TCP"}, "agents-udp": {"443/UDP"}})
 
     def test_server_side_kubectl_takes_over_and_restores_a_lost_port(self):
@@ -169,17 +168,20 @@ class WithoutPods(unittest.TestCase):
 
 
 class UnderLoad(unittest.TestCase):
-    """The node's address stands in for that of a load balancer. Both charts run the image under test."""
+    """The node's address stands in for that of a load balancer."""
 
     KUBECTL = "kubectl -n mesh-upgrade"
     UPGRADE = f"helm -n mesh-upgrade upgrade mesh {CHART} --wait --reuse-values"
 
-    def test_upgrade_from_0_3_0_then_another_port_and_two_services(self):
+    def test_upgrade_and_rollback_then_another_port_and_two_services(self):
         self.install()
-        before, pods = identity("mesh-upgrade"), self.pods()
-        with self.visitor(), self.user(PORT):
-            self.assertFalse(upgrade(self.UPGRADE))
-        self.assertEqual(len(self.pods() - pods), 3)
+        before = identity("mesh-upgrade")
+        self.upgrade_from_release()
+        self.assert_admin_listener_is_forwarded()
+        # The earlier values have no grant, so a new proxy that reloads them refuses users until it is replaced.
+        with self.visitor():
+            operator.run("helm -n mesh-upgrade rollback mesh 1 --wait")
+        self.upgrade_from_release()
         self.assert_both_transports_work(PORT)
 
         pods = self.pods()
@@ -192,6 +194,28 @@ class UnderLoad(unittest.TestCase):
         self.assertEqual(ports("mesh-upgrade"), {"agents": {f"{NEW_PORT}/TCP", f"{SITE_PORT}/TCP"}, "agents-udp": {f"{NEW_PORT}/UDP"}})
         self.assertEqual((identity("mesh-upgrade"), self.pods()), (before, pods))
 
+    def upgrade_from_release(self):
+        self.assertEqual(self.images(), {RELEASED_IMAGE})
+        eventually(lambda: self.assertIn("200 OK", self.request_of_bob().stdout))
+        command = f"{self.UPGRADE} {image_options(IMAGE)}"
+        self.assertIn("proxy.dialers is not set", operator.attempt(command).stderr)
+        with self.visitor(), self.user(PORT):
+            self.assertFalse(upgrade(f"{command} --set 'proxy.dialers={{user:alice}}'"))
+        self.assertEqual(self.images(), {IMAGE})
+        self.assertIn("user:bob may not dial", self.request_of_bob().stderr)
+
+    def request_of_bob(self):
+        forward = f"mesh forward --identity bob.join --proxy {self.node}:{PORT} --stdio prod/{TARGET}"
+        return operator.attempt(forward, "GET / HTTP/1.0\r\n\r\n")
+
+    def assert_admin_listener_is_forwarded(self):
+        for pod in "proxy-0", "deployment/mesh-agent":
+            port = free_port()
+            with operator.start(f"{self.KUBECTL} port-forward {pod} {port}:7480") as forward:
+                forward.wait_for("Forwarding from")
+                operator.run(f"mesh status --admin 127.0.0.1:{port}; mesh log-level info --admin 127.0.0.1:{port}")
+            operator.run(f"{self.KUBECTL} exec {pod} -- mesh status")
+
     def install(self):
         installation.claim_namespaces()
         operator.run(f"""
@@ -202,28 +226,33 @@ class UnderLoad(unittest.TestCase):
             {self.KUBECTL} rollout status deployment/web
         """)
         self.node = operator.run(f"{self.KUBECTL} get pods -o jsonpath={{.items[0].status.hostIP}}")
-        repository, _, tag = IMAGE.rpartition(":")
         site = {"name": "sites", "port": SITE_PORT, "targetPort": 8080}
         service = {"type": "NodePort", "port": PORT, "externalIPs": [self.node], "extraPorts": [site]}
         values = {
-            "image": {"repository": repository, "tag": tag},
             "agent": {"allow": [TARGET]},
-            "proxy": {"replicas": 2, "service": service, "config": SITE},
+            "proxy": {"replicas": 2, "service": service, "tokensSecret": "tokens", "config": f"[proxy]\nend_revoked = false\n{SITE}"},
         }
         operator.run(f"""
             mesh certs init --cluster example.com
             for name in proxy-0 proxy-1; do mesh certs issue proxy $name; done
             mesh certs bundle agent prod --proxy proxies --output agent.join
             mesh certs bundle agent outside --proxy {self.node} --output outside.join
-            mesh certs bundle user alice --proxy {self.node} --output alice.join
+            for name in alice bob; do mesh certs bundle user $name --proxy {self.node} --output $name.join; done
             {self.KUBECTL} create secret generic proxy-certs --from-file=certs/{{ca.pem,proxy-{{0,1}}.{{pem,key}}}}
+            {self.KUBECTL} create secret generic tokens --from-literal=tokens=ci:$(openssl rand -hex 24)
             {self.KUBECTL} create secret generic mesh-agent --from-file=agent.join
-            helm -n mesh-upgrade install mesh {released_chart()} {client_side()} --wait -f -
+            helm -n mesh-upgrade install mesh {released_chart()} {client_side()} {image_options(RELEASED_IMAGE)} --wait -f -
         """, json.dumps(values))
 
-    def pods(self):
+    def running(self):
         items = operator.json(f"{self.KUBECTL} get pods -l app.kubernetes.io/name=mesh -o json")["items"]
-        return {it["metadata"]["uid"] for it in items if "deletionTimestamp" not in it["metadata"]}
+        return [it for it in items if "deletionTimestamp" not in it["metadata"]]
+
+    def pods(self):
+        return {it["metadata"]["uid"] for it in self.running()}
+
+    def images(self):
+        return {it["spec"]["containers"][0]["image"] for it in self.running()}
 
     @contextlib.contextmanager
     def without_failures(self, caller):

@@ -48,6 +48,7 @@ def values():
         "sso": {"host": HOST, "dialGroups": ["deployers"], "workloads": [rule]},
         "agent": {"allow": [TARGET], "who": ["group:deployers"], "access": {"enabled": True, "group": "jobs"}},
         "proxy": {
+            "dialers": [],
             "service": {"type": "NodePort", "extraPorts": [{"name": "sites", "port": 80, "targetPort": 8080}]},
             "config": PROXY_CONFIG,
         },

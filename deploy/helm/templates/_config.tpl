@@ -30,6 +30,13 @@ kind = "http"
 listen = "0.0.0.0:8443"
 auth = { users = true }
 {{- end }}
+{{- with .Values.proxy.dialers }}
+
+[[grant]]
+who = {{ toJson . }}
+may = ["dial"]
+agents = ["*"]
+{{- end }}
 {{- include "mesh.sso.proxy.toml" . }}
 
 {{ include "mesh.common.toml" . }}
@@ -72,7 +79,7 @@ pod_ports = {{ toJson . }}
 {{- end }}
 {{- if $agent.tap.enabled }}
 intercept = ["*"]
-pod_volumes = {{ include "mesh.volumes" . | toJson }}
+pod_volumes = {{ toJson $agent.tap.volumes }}
 {{- if $agent.tap.interceptAll }}
 intercept_all = true
 {{- end }}

@@ -19,10 +19,6 @@
 {{- end }}
 {{- end }}
 
-{{- define "mesh.volumes" -}}
-{{ .Values.agent.tap.volumes | default "none" }}
-{{- end }}
-
 {{/* Not empty if the proxies accept kubectl. */}}
 {{- define "mesh.kubectlIngress" -}}
 {{ if or .Values.proxy.kubectlIngress (and .Values.agent.enabled .Values.agent.access.enabled) }}true{{ end }}
@@ -31,10 +27,14 @@
 {{/* The following templates take a list of the root context and the name of a component. */}}
 
 {{- define "mesh.configData" -}}
-{{- $root := first . }}{{ $component := last . -}}
+{{- $root := first . }}{{ $component := last . }}{{ $extra := (get $root.Values $component).config | default "" -}}
+{{- /* A proxy does not start with false for these keys, and an upgrade can reuse values that have it. */}}
+{{- if eq $component "proxy" }}
+{{- $extra = regexReplaceAll `\b((read_needs_grant|end_revoked)["']?[ \t]*=[ \t]*)false\b` $extra "${1}true" }}
+{{- end -}}
 {{ $component }}.toml: |
   {{- include (printf "mesh.%s.toml" $component) $root | nindent 2 }}
-extra.toml: {{ (get $root.Values $component).config | default "" | toYaml }}
+extra.toml: {{ toYaml $extra }}
 {{- end }}
 
 {{/* A pod template, up to its containers. */}}

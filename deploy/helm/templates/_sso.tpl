@@ -108,7 +108,7 @@ requests_max = 512
 {{- if $sso.webClientId }}
 login_url = {{ include "mesh.sso.loginUrl" $ | toJson }}
 {{- end }}
-{{- /* Without such lines, ingresses may dial everything, and this grant would end that. */}}
+{{- /* Without such lines, the visitors of sites and ports need no grant, and this one would lock them out of all others. */}}
 {{- if regexMatch `(?m)^\s*((proxy\.)?dial_needs_grant\s*=\s*true|who\s*=[^\]#]*["']ingress:)` ($.Values.proxy.config | default "") }}
 
 [[grant]]

@@ -21,7 +21,7 @@ An empty key means none, or off. If there is no such thing, as for a section or 
 {{/* Takes a list of a section and its defaults. */}}
 {{- define "mesh.values.fill" }}
 {{- $section := first . }}
-{{- $canBeNone := list "enabled" "resources" "externalTrafficPolicy" "who" "group" "volumes" "monitoringNamespace" }}
+{{- $canBeNone := list "enabled" "resources" "externalTrafficPolicy" "who" "group" "monitoringNamespace" }}
 {{- range $key, $default := last . }}
   {{- if has $key $canBeNone }}
   {{- else if not (hasKey $section $key) }}{{ $_ := set $section $key $default }}
@@ -51,7 +51,7 @@ agent:
   replicas: 1
   who: ["user:dev-*"]
   access: { group: devs }
-  tap: { volumes: read }
+  tap: { volumes: none }
   resources: { requests: { cpu: 50m, memory: 64Mi }, limits: { memory: 512Mi } }
 signer:
   namespace: mesh-signer

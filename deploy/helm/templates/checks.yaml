@@ -94,3 +94,7 @@
     {{- fail "sso.issuer needs the domain of people's addresses: set sso.domain" }}
   {{- end }}
 {{- end }}
+{{- $hasClients := or $proxy.tokensSecret (include "mesh.kubectlIngress" .) (and $agent.enabled $agent.develop) }}
+{{- if and $proxy.enabled $hasClients (not (hasKey $proxy "dialers")) }}
+  {{- fail "proxy.dialers is not set, but tokens, sessions and kubectl need a grant: name the users, groups and tokens that may reach all agents, as in --set 'proxy.dialers={user:dev-*,token:ci}'; if proxy.config or sso.dialGroups has all your grants, pass --set-json 'proxy.dialers=[]'" }}
+{{- end }}

@@ -2,7 +2,7 @@
 {{- /* The policy of `mesh kube install --tap`. tests/kubernetes/test_chart.py compares the two. */}}
 {{- if and .Values.agent.enabled .Values.agent.tap.enabled }}
 {{- $labels := dict "app.kubernetes.io/name" "mesh" "app.kubernetes.io/instance" .Release.Namespace }}
-{{- $volumes := include "mesh.volumes" . }}
+{{- $volumes := .Values.agent.tap.volumes }}
 # The agent adds only the mesh's containers to pods, and starts only the mesh's commands in them.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
@@ -87,7 +87,7 @@ spec:
       expression: >-
         variables.files.all(c,
           c.name.matches("^mesh-write-[1-9][0-9]?$") || c.?volumeMounts.orValue([]).all(mount, mount.?readOnly.orValue(false)))
-    - message: the agent may not read volumes with `agent.tap.volumes=none`
+    - message: the agent may read volumes only with `agent.tap.volumes=read` or `write`
       expression: >-
         {{ ne $volumes "none" }} || !variables.names.exists(name, name.matches("^mesh-files-[1-9][0-9]?$"))
     - message: the agent may write to volumes only with `agent.tap.volumes=write`

@@ -50,7 +50,12 @@ spec:
             - { name: MESH__TLS__CERT, value: /etc/mesh/certs/$(POD_NAME).pem }
             - { name: MESH__TLS__KEY, value: /etc/mesh/certs/$(POD_NAME).key }
             - { name: MESH__QUIC__ADVERTISE, value: {{ quote $proxy.advertise }} }
-            {{- with $proxy.extraEnv }}{{ toYaml . | nindent 12 }}{{ end }}
+            {{- /* The same keys as in "mesh.configData". */}}
+            {{- range $proxy.extraEnv }}
+            {{- if not (regexMatch "^MESH__PROXY__(READ_NEEDS_GRANT|END_REVOKED)=false$" (print .name "=" .value)) }}
+            {{- list . | toYaml | nindent 12 }}
+            {{- end }}
+            {{- end }}
           ports:
             - { name: quic, containerPort: 7443, protocol: UDP }
             - { name: websocket, containerPort: 7443 }

@@ -26,7 +26,7 @@ data:
     [agent]
     # For proxies outside this cluster, use the address of their load balancer.
     proxies = ["proxies.mesh:7443"]
-    # Every user whom the proxies let dial this agent reaches these: narrow them as needed.
+    # Every user with a grant for this agent reaches these: narrow them as needed.
     allow = ["*.shop.svc.cluster.local:*"]
 
     # The other Services, and the variables of the Deployment `web`, as far as role.yaml permits.
