@@ -71,7 +71,7 @@ pub struct Terms {
     pub enrolled_by: Option<Vec<u8>>,
     /// The groups of a user.
     pub groups: Vec<UserGroup>,
-    /// Whether the user has logged in with single sign-on. Such a user has no default rights.
+    /// Whether the user has logged in with single sign-on.
     pub is_sso: bool,
 }
 

@@ -18,9 +18,18 @@ const SSO_ENTRY: &str = "sso";
 /// The most groups that a message names, so that a refusal keeps room for its remedy.
 const DESCRIBED_GROUPS_MAX: usize = 5;
 
-/// What the certificate of a user states besides the name. The default is that of all other principals.
+/// What decides the rights of a client besides its principal: the statements of a user's certificate, or whether the
+/// client of an ingress chooses its target.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
-pub struct UserAttributes(Option<Arc<Stated>>);
+pub struct UserAttributes(Attributes);
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
+enum Attributes {
+    #[default]
+    None,
+    Stated(Arc<Stated>),
+    ChoosesTarget,
+}
 
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct Stated {
@@ -31,29 +40,43 @@ struct Stated {
 
 impl UserAttributes {
     /// No groups, and no single sign-on.
-    pub const NONE: &'static Self = &Self(None);
+    pub const NONE: &'static Self = &Self(Attributes::None);
 
     /// Ignores the groups after the first [`USER_GROUPS_MAX`].
     #[must_use]
     pub fn new(mut groups: Vec<UserGroup>, is_sso: bool) -> Self {
         if groups.is_empty() && !is_sso {
-            return Self(None);
+            return Self::default();
         }
         groups.truncate(USER_GROUPS_MAX);
         let groups = BTreeSet::from_iter(groups).into_iter().collect();
-        Self(Some(Arc::new(Stated { groups, is_sso })))
+        Self(Attributes::Stated(Arc::new(Stated { groups, is_sso })))
+    }
+
+    /// Whether this client of an ingress selects the agent or the target itself: by a URL, a proxy request or a host
+    /// name. Only the proxy with that ingress knows this, so it is not sent to peers.
+    #[must_use]
+    pub fn chooses_target(&self) -> bool {
+        self.0 == Attributes::ChoosesTarget
+    }
+
+    fn stated(&self) -> Option<&Stated> {
+        match &self.0 {
+            Attributes::Stated(stated) => Some(stated),
+            Attributes::None | Attributes::ChoosesTarget => None,
+        }
     }
 
     /// The groups, sorted by name.
     #[must_use]
     pub fn groups(&self) -> &[UserGroup] {
-        self.0.as_ref().map_or(&[], |stated| &stated.groups)
+        self.stated().map_or(&[], |stated| &stated.groups)
     }
 
-    /// Whether the certificate is one of single sign-on, which has no default rights.
+    /// Whether the certificate is one of single sign-on.
     #[must_use]
     pub fn is_sso(&self) -> bool {
-        self.0.as_ref().is_some_and(|stated| stated.is_sso)
+        self.stated().is_some_and(|stated| stated.is_sso)
     }
 
     /// The value of the log field `groups`: the names with commas between them, if there are any.
@@ -84,7 +107,7 @@ impl UserAttributes {
 pub struct Actor {
     /// The identity.
     pub principal: Principal,
-    /// Only those of a user have an effect.
+    /// Groups count only for a user.
     pub attributes: UserAttributes,
 }
 
@@ -125,6 +148,16 @@ impl Actor {
             principal: user.parse()?,
             attributes: UserAttributes::new(groups, is_sso),
         })
+    }
+
+    /// Returns this client at a place where it [may choose its target](UserAttributes::chooses_target). That changes
+    /// only the rights of an ingress, because all other principals always need a grant.
+    #[must_use]
+    pub fn choosing_target(mut self, chooses: bool) -> Self {
+        if chooses && matches!(self.principal, Principal::Ingress(_)) {
+            self.attributes = UserAttributes(Attributes::ChoosesTarget);
+        }
+        self
     }
 
     /// The inverse of [`Self::from_list`].

@@ -27,8 +27,8 @@ pub struct Diagnosis {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Remedy {
     advice: String,
-    /// Follows the advice.
-    section: Option<Section>,
+    /// They follow the advice.
+    sections: Vec<Section>,
     is_allow_rule: bool,
 }
 
@@ -92,14 +92,14 @@ impl Diagnosis {
             self.remedy = Some(Box::new(clause.into()));
             return;
         };
-        let end = match &mut remedy.section {
+        let end = match remedy.sections.last_mut() {
             Some(section) => &mut section.postscript,
             None => &mut remedy.advice,
         };
         end.extend([SEPARATOR, clause]);
     }
 
-    /// Like `Display`, but writes a suggested section as TOML that can be pasted, with one key per line.
+    /// Like `Display`, but writes suggested sections as TOML that can be pasted, with one key per line.
     #[must_use]
     pub fn to_lines(&self) -> String {
         match &self.remedy {
@@ -110,15 +110,16 @@ impl Diagnosis {
 }
 
 impl Remedy {
-    /// Suggests a `[[grant]]` with these lines.
-    pub(crate) fn grant(assignments: Vec<String>) -> Self {
+    /// Suggests a `[[grant]]` for each list of lines.
+    pub(crate) fn grants(grants: impl Iterator<Item = Vec<String>>) -> Self {
+        let sections = grants.map(|assignments| Section {
+            name: "grant".to_owned(),
+            assignments,
+            postscript: String::new(),
+        });
         Self {
             advice: format!("to allow it, {BEFORE_SECTION}"),
-            section: Some(Section {
-                name: "grant".to_owned(),
-                assignments,
-                postscript: String::new(),
-            }),
+            sections: sections.collect(),
             is_allow_rule: false,
         }
     }
@@ -126,12 +127,12 @@ impl Remedy {
     /// Whether it suggests a section for the config.
     #[must_use]
     pub fn has_section(&self) -> bool {
-        self.section.is_some()
+        !self.sections.is_empty()
     }
 
     fn to_lines(&self) -> String {
         let mut text = self.advice.clone();
-        if let Some(section) = &self.section {
+        for section in &self.sections {
             text.extend(["\n    [[", &section.name, "]]"]);
             for assignment in &section.assignments {
                 text.extend(["\n    ", assignment]);
@@ -172,7 +173,7 @@ impl From<String> for Remedy {
     fn from(advice: String) -> Self {
         Self {
             advice,
-            section: None,
+            sections: Vec::new(),
             is_allow_rule: false,
         }
     }
@@ -197,11 +198,12 @@ impl fmt::Display for Diagnosis {
 impl fmt::Display for Remedy {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.write_str(&self.advice)?;
-        let Some(section) = &self.section else {
-            return Ok(());
-        };
-        let (name, assignments) = (&section.name, section.assignments.join(", "));
-        write!(formatter, " [[{name}]] {assignments}{}", section.postscript)
+        for section in &self.sections {
+            let name = &section.name;
+            let assignments = section.assignments.join(", ");
+            write!(formatter, " [[{name}]] {assignments}{}", section.postscript)?;
+        }
+        Ok(())
     }
 }
 

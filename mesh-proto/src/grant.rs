@@ -1,20 +1,14 @@
 //! Grants: the permissions of principals at a proxy.
 //!
-//! A [`Policy`] consists of the grants in a proxy's config and these defaults:
+//! A [`Policy`] consists of the grants in a proxy's config. Only they give a permission, with one exception, the
+//! *default*: an `ingress` principal may dial a target that the config has fixed, or that an embedding program names. A
+//! client that [chooses its target](UserAttributes::chooses_target) has no default.
 //!
-//! | kind of principal | by default |
-//! |---|---|
-//! | `user` | [`Permission::Read`] and [`Permission::Dial`] |
-//! | `token`, `ingress` | [`Permission::Dial`] |
-//! | `agent`, `cluster` | nothing |
+//! The default ends with the first grant of [`Permission::Dial`] that names an ingress, or with
+//! [`Policy::with_default_dial`]. A set names its kind even if it is empty.
 //!
-//! If a grant with [`Permission::Dial`] names a kind of principal, principals of that kind lose their default
-//! permission to dial: they may dial only what grants allow. A set names its kind even if it is empty.
-//! [`Policy::with_default_dial`] removes that default from all kinds.
-//! Grants only ever add the other permissions. [`Policy::with_default_read`] removes the users' default permission to
-//! read; a user with [`Permission::Admin`] keeps it.
-//! A grant for a group is one for users. A user who has logged in by single sign-on has no defaults.
-//! An agent refuses whatever its own allow list does not permit, in any case.
+//! A grant for a group is one for users, and [`Permission::Admin`] includes [`Permission::Read`]. An agent refuses
+//! whatever its own allow list does not permit, in any case.
 
 mod glob;
 mod index;
@@ -141,7 +135,13 @@ impl Grant {
     #[doc(hidden)]
     #[must_use]
     pub fn to_remedy(&self) -> Remedy {
-        Remedy::grant(self.assignments())
+        self.to_remedy_with(&[])
+    }
+
+    /// Returns the remedy that suggests this grant, followed by `others`.
+    fn to_remedy_with(&self, others: &[Self]) -> Remedy {
+        let grants = [self].into_iter().chain(others);
+        Remedy::grants(grants.map(Self::assignments))
     }
 
     fn assignments(&self) -> Vec<String> {
@@ -200,11 +200,17 @@ impl MissingGrant {
     /// Returns the cause, with the grant as its remedy.
     #[must_use]
     pub fn diagnosis(&self) -> Diagnosis {
-        Diagnosis::new(self.cause.as_str(), self.grant.to_remedy())
+        self.diagnosis_with(&[])
+    }
+
+    /// Like [`Self::diagnosis`], if `others` must be added together with the grant.
+    #[must_use]
+    pub fn diagnosis_with(&self, others: &[Grant]) -> Diagnosis {
+        Diagnosis::new(self.cause.as_str(), self.grant.to_remedy_with(others))
     }
 }
 
-/// The policy of a proxy: its grants, and the defaults described in this module. The cost of a check does not grow
+/// The policy of a proxy: its grants, and the default described in this module. The cost of a check does not grow
 /// with the grants of other principals.
 #[derive(Debug, Clone)]
 pub struct Policy {
@@ -217,11 +223,10 @@ pub struct Policy {
     /// The grants with [`Permission::Dial`], by their agents.
     by_agent: GrantIndex,
     has_default_dial: bool,
-    has_default_read: bool,
 }
 
 impl Policy {
-    /// Creates the policy of a proxy in the cluster `own`. Without grants, the defaults apply.
+    /// Creates the policy of a proxy in the cluster `own`.
     #[must_use]
     pub fn new(own: Cluster, grants: Vec<Grant>) -> Self {
         let mut by_principal: BTreeMap<_, GrantIndex> = BTreeMap::new();
@@ -230,7 +235,7 @@ impl Policy {
         for (position, grant) in grants.iter().enumerate() {
             for may in &grant.may {
                 for who in &grant.who {
-                    // Also for a group, because this entry ends the default of its kind.
+                    // Also for an empty set, which ends the default too.
                     let index = by_principal.entry((*may, who.kind())).or_default();
                     if let Some(names) = who.names() {
                         index.insert(names, position);
@@ -249,28 +254,21 @@ impl Policy {
                 }
             }
         }
+        let has_default_dial = !by_principal.contains_key(&(Permission::Dial, "ingress"));
         Self {
             own,
             grants,
             by_principal,
             by_group,
             by_agent,
-            has_default_dial: true,
-            has_default_read: true,
+            has_default_dial,
         }
     }
 
-    /// With `false`, only grants permit dials, also for the kinds of principals that no grant names.
+    /// With `false`, ingresses need a grant even if no grant names one.
     #[must_use]
     pub fn with_default_dial(mut self, has_default_dial: bool) -> Self {
-        self.has_default_dial = has_default_dial;
-        self
-    }
-
-    /// With `false`, a user may read only with a grant of [`Permission::Read`] or [`Permission::Admin`].
-    #[must_use]
-    pub fn with_default_read(mut self, has_default_read: bool) -> Self {
-        self.has_default_read = has_default_read;
+        self.has_default_dial &= has_default_dial;
         self
     }
 
@@ -292,11 +290,17 @@ impl Policy {
         self.by_group.contains_key(&Permission::Dial)
     }
 
-    /// Returns the [kinds](Principal::kind) of principals that may dial everything without a grant.
+    /// Whether the visitors of sites and ports with fixed targets need no grant.
     #[must_use]
-    pub fn unrestricted_kinds(&self) -> Vec<&'static str> {
-        let kinds = ["user", "token", "ingress"].into_iter();
-        kinds.filter(|kind| self.keeps_default_dial(kind)).collect()
+    pub fn has_default_dial(&self) -> bool {
+        self.has_default_dial
+    }
+
+    /// Whether a grant of [`Permission::Dial`] names principals of this [kind](Principal::kind).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_dial_grants(&self, kind: &'static str) -> bool {
+        self.by_principal.contains_key(&(Permission::Dial, kind))
     }
 
     /// Checks whether the principal may dial this target of this agent.
@@ -372,14 +376,6 @@ impl Policy {
     #[must_use]
     pub fn may(&self, principal: &Principal, may: Permission) -> bool {
         self.of(principal, UserAttributes::NONE).may(may)
-    }
-
-    fn keeps_default_dial(&self, kind: &'static str) -> bool {
-        self.has_default_dial && !self.has_dial_grants(kind)
-    }
-
-    fn has_dial_grants(&self, kind: &'static str) -> bool {
-        self.by_principal.contains_key(&(Permission::Dial, kind))
     }
 }
 

@@ -203,24 +203,40 @@ fn names(who: &str, actor: &str) -> bool {
     actor.split(',').any(|entry| star(who, entry))
 }
 
-fn has_defaults(actor: &str) -> bool {
-    !actor.ends_with(",sso")
+/// Whether no grant of `dial` names the kind of this principal.
+fn is_kind_unnamed(grants: &[GrantText], principal: &str) -> bool {
+    !grants.iter().any(|grant| {
+        grant.may.contains(&Permission::Dial)
+            && grant.who.iter().any(|who| kind(who) == kind(principal))
+    })
+}
+
+fn has_default(grants: &[GrantText], principal: &str) -> bool {
+    kind(principal) == "ingress" && is_kind_unnamed(grants, principal)
+}
+
+/// The rights that needed no grant in version 0.6.0.
+fn had_default(grants: &[GrantText], actor: &str, may: Permission) -> bool {
+    let is_default = match may {
+        Permission::Read => kind(actor) == "user",
+        Permission::Dial => {
+            matches!(kind(actor), "user" | "token" | "ingress") && is_kind_unnamed(grants, actor)
+        }
+        Permission::Tunnel | Permission::Admin => false,
+    };
+    is_default && !actor.ends_with(",sso")
 }
 
 /// The documented rules.
 fn may_dial(grants: &[GrantText], principal: &str, agent: &str, target: &str) -> bool {
-    let dialling: Vec<&GrantText> = grants
+    has_default(grants, principal) || is_dial_granted(grants, principal, agent, target)
+}
+
+fn is_dial_granted(grants: &[GrantText], principal: &str, agent: &str, target: &str) -> bool {
+    let mut dialling = grants
         .iter()
-        .filter(|grant| grant.may.contains(&Permission::Dial))
-        .collect();
-    let kind_is_named = dialling
-        .iter()
-        .any(|grant| grant.who.iter().any(|who| kind(who) == kind(principal)));
-    let default = matches!(kind(principal), "user" | "token" | "ingress");
-    if !kind_is_named {
-        return default && has_defaults(principal);
-    }
-    dialling.iter().any(|grant| {
+        .filter(|grant| grant.may.contains(&Permission::Dial));
+    dialling.any(|grant| {
         let who = grant.who.iter().any(|who| names(who, principal));
         let agents = grant.agents.as_ref().is_none_or(|agents| {
             agents.iter().any(|pattern| {
@@ -243,26 +259,17 @@ fn may_dial(grants: &[GrantText], principal: &str, agent: &str, target: &str) ->
 }
 
 fn may(grants: &[GrantText], principal: &str, may: Permission) -> bool {
+    is_granted(grants, principal, may) || may == Permission::Dial && has_default(grants, principal)
+}
+
+fn is_granted(grants: &[GrantText], principal: &str, may: Permission) -> bool {
     let gives = |grant: &GrantText| {
         let includes_read = may == Permission::Read && kind(principal) == "user";
         grant.may.contains(&may) || (includes_read && grant.may.contains(&Permission::Admin))
     };
-    let granted = grants
+    grants
         .iter()
-        .any(|grant| gives(grant) && grant.who.iter().any(|who| names(who, principal)));
-    let some_dial_grant_names_its_kind = grants.iter().any(|grant| {
-        grant.may.contains(&Permission::Dial)
-            && grant.who.iter().any(|who| kind(who) == kind(principal))
-    });
-    let default = match may {
-        Permission::Read => kind(principal) == "user",
-        Permission::Dial => {
-            matches!(kind(principal), "user" | "token" | "ingress")
-                && !some_dial_grant_names_its_kind
-        }
-        Permission::Tunnel | Permission::Admin => false,
-    };
-    granted || (default && has_defaults(principal))
+        .any(|grant| gives(grant) && grant.who.iter().any(|who| names(who, principal)))
 }
 
 fn policy(grants: &[GrantText]) -> Policy {
@@ -319,6 +326,36 @@ proptest! {
                 for target in TARGETS {
                     let found = permissions.find_dial_grant(scope, &agent, IpProtocol::Tcp, &target.parse().unwrap());
                     prop_assert_eq!(found.is_ok(), may_dial(&grants, text, resolved, target), "{} {} {}", text, written, target);
+                }
+            }
+        }
+    }
+
+    /// No client has more than in version 0.6.0, and one that chooses its target has exactly its grants.
+    #[test]
+    fn access_never_exceeds_that_of_the_last_release(
+        grants in vec(grant_text(), 0..4),
+        dial_needs_grant: bool,
+        chooses: bool,
+    ) {
+        let own: Cluster = OWN.parse().unwrap();
+        let policy = policy(&grants).with_default_dial(!dial_needs_grant);
+        for text in PRINCIPALS.into_iter().chain(ACTORS) {
+            let actor = Actor::from_list(text).unwrap().choosing_target(chooses);
+            let permissions = policy.of(&actor.principal, &actor.attributes);
+            let had = |right| had_default(&grants, text, right) && !(dial_needs_grant && right == Permission::Dial);
+            for right in Permission::ALL {
+                prop_assert!(!permissions.may(right) || had(right) || is_granted(&grants, text, right), "{} {}", text, right);
+            }
+            for (written, resolved) in AGENTS {
+                let agent: AgentRef = written.parse().unwrap();
+                let local = agent.local_name(&own);
+                let scope = local.as_ref().map_or(DialScope::Cluster(&agent), DialScope::Agent);
+                for target in TARGETS {
+                    let is_allowed = permissions.find_dial_grant(scope, &agent, IpProtocol::Tcp, &target.parse().unwrap()).is_ok();
+                    let is_granted = is_dial_granted(&grants, text, resolved, target);
+                    prop_assert!(!is_allowed || is_granted || had(Permission::Dial), "{} {} {}", text, written, target);
+                    prop_assert!(!chooses || is_allowed == is_granted, "{} {} {}", text, written, target);
                 }
             }
         }

@@ -32,30 +32,42 @@ fn remedy(text: &str) -> Remedy {
 }
 
 fn remedy_with_section(text: &str) -> Option<Remedy> {
-    let (advice, section) = text.split_once(BEFORE_SECTION)?;
+    let (advice, rest) = text.split_once(BEFORE_SECTION)?;
     // If a quoted target contains the same words, it is unclear where the section begins.
-    if section.contains(BEFORE_SECTION) {
+    if rest.contains(BEFORE_SECTION) {
         return None;
     }
-    let (name, mut rest) = section.strip_prefix(" [[")?.split_once("]] ")?;
-    let mut assignments = Vec::new();
-    let postscript = loop {
-        let (assignment, after) = split_assignment(rest)?;
-        assignments.push(assignment.to_owned());
-        match after.strip_prefix(", ") {
-            Some(next) => rest = next,
-            None => break after.to_owned(),
-        }
-    };
+    let (mut last, mut rest) = split_section(rest)?;
+    let mut sections = Vec::new();
+    while let Some((next, after)) = split_section(rest) {
+        sections.push(std::mem::replace(&mut last, next));
+        rest = after;
+    }
+    last.postscript = rest.to_owned();
+    sections.push(last);
     Some(Remedy {
         advice: format!("{advice}{BEFORE_SECTION}"),
-        section: Some(Section {
-            name: name.to_owned(),
-            assignments,
-            postscript,
-        }),
+        sections,
         is_allow_rule: false,
     })
+}
+
+/// Splits a text after the section with which it begins.
+fn split_section(text: &str) -> Option<(Section, &str)> {
+    let (name, mut rest) = text.strip_prefix(" [[")?.split_once("]] ")?;
+    let mut section = Section {
+        name: name.to_owned(),
+        assignments: Vec::new(),
+        postscript: String::new(),
+    };
+    loop {
+        let (assignment, after) = split_assignment(rest)?;
+        section.assignments.push(assignment.to_owned());
+        match after.strip_prefix(", ") {
+            Some(next) => rest = next,
+            None => return Some((section, after)),
+        }
+    }
 }
 
 /// Splits a text after its first `key = value`, whose value is a string, a list or an inline table.

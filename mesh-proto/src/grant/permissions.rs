@@ -20,6 +20,7 @@ pub struct Permissions<'p, 'a> {
     pub(super) policy: &'p Policy,
     pub(super) principal: &'a Principal,
     pub(super) attributes: &'a UserAttributes,
+    has_default: bool,
 }
 
 impl<'p, 'a> Permissions<'p, 'a> {
@@ -29,6 +30,7 @@ impl<'p, 'a> Permissions<'p, 'a> {
         attributes: &'a UserAttributes,
     ) -> Self {
         let is_user = matches!(principal, Principal::User(_));
+        let is_ingress = matches!(principal, Principal::Ingress(_));
         Self {
             policy,
             principal,
@@ -37,6 +39,7 @@ impl<'p, 'a> Permissions<'p, 'a> {
             } else {
                 UserAttributes::NONE
             },
+            has_default: policy.has_default_dial && is_ingress && !attributes.chooses_target(),
         }
     }
 
@@ -46,14 +49,15 @@ impl<'p, 'a> Permissions<'p, 'a> {
         let is_implied = may == Permission::Read
             && matches!(self.principal, Principal::User(_))
             && self.may(Permission::Admin);
-        is_implied || self.is_default(may) || self.grants_with(may).next().is_some()
+        let is_default = may == Permission::Dial && self.has_default;
+        is_implied || is_default || self.grants_with(may).next().is_some()
     }
 
     /// Whether the principal may dial any target in `scope`.
     #[must_use]
     pub fn may_dial_any(&self, scope: DialScope<'_>) -> bool {
         let has_targets = |grant: &Grant| grant.targets.as_ref().is_none_or(|all| !all.is_empty());
-        self.is_default(Permission::Dial) || self.find_grant(scope, &has_targets).is_some()
+        self.has_default || self.find_grant(scope, &has_targets).is_some()
     }
 
     /// Whether the principal may dial `target` in `scope` or, without a target, any service there.
@@ -65,7 +69,7 @@ impl<'p, 'a> Permissions<'p, 'a> {
         target: Option<&Target>,
     ) -> bool {
         let accepts = |grant: &Grant| grant.covers_target_or_service(protocol, target);
-        self.is_default(Permission::Dial) || self.find_grant(scope, &accepts).is_some()
+        self.has_default || self.find_grant(scope, &accepts).is_some()
     }
 
     /// Like [`Self::may_dial_in`], for any agent that matches `agents`, or for any at all. Clusters in patterns are
@@ -80,7 +84,7 @@ impl<'p, 'a> Permissions<'p, 'a> {
         let overlaps = |own: &AgentPattern| agents.is_none_or(|agents| own.may_overlap(agents));
         let positions = self.grants_with(Permission::Dial).flatten();
         let mut grants = positions.filter_map(|position| self.policy.grants.get(*position));
-        self.is_default(Permission::Dial)
+        self.has_default
             || grants.any(|grant| {
                 grant.covers_target_or_service(protocol, target)
                     && (grant.agents.as_ref()).is_none_or(|all| all.iter().any(overlaps))
@@ -98,7 +102,7 @@ impl<'p, 'a> Permissions<'p, 'a> {
         protocol: IpProtocol,
         target: &Target,
     ) -> Result<Option<usize>, MissingGrant> {
-        if self.is_default(Permission::Dial) {
+        if self.has_default {
             return Ok(None);
         }
         if let Some(position) =
@@ -106,7 +110,8 @@ impl<'p, 'a> Permissions<'p, 'a> {
         {
             return Ok(Some(position));
         }
-        let (policy, principal, kind) = (self.policy, self.principal, self.principal.kind());
+        let policy = self.policy;
+        let principal = self.principal;
         let because = if self.may(Permission::Dial) {
             let hint = match target {
                 _ if protocol == IpProtocol::Udp => " (only udp: rules cover UDP)",
@@ -115,14 +120,10 @@ impl<'p, 'a> Permissions<'p, 'a> {
                 Target::Address(_) | Target::Unix(_) => "",
             };
             format!("no grant for {principal} covers that{hint}")
-        } else if policy.has_dial_grants(kind) {
-            format!("the grants for {kind} principals do not include this one")
-        } else if !policy.has_default_dial {
-            "every dial needs a grant (proxy.dial_needs_grant)".to_owned()
-        } else if self.attributes.is_sso() {
-            "single sign-on gives no default rights (the first grant for users also ends those of all others)".to_owned()
+        } else if matches!(principal, Principal::Ingress(_)) && policy.has_default_dial {
+            "a client that chooses its target needs a grant".to_owned()
         } else {
-            format!("by default, no {kind} may dial")
+            "no grant of \"dial\" names it".to_owned()
         };
         let agents = vec![AgentPattern::from_scope(scope)];
         let grant = Grant {
@@ -180,19 +181,9 @@ impl<'p, 'a> Permissions<'p, 'a> {
         of_principal().flatten().copied().find(allows)
     }
 
-    /// Whether the principal has this permission without a grant.
+    /// Whether the principal may dial without a grant.
     #[must_use]
-    pub fn is_default(&self, may: Permission) -> bool {
-        match (self.principal, may) {
-            _ if self.attributes.is_sso() => false,
-            (Principal::User(_), Permission::Read) => self.policy.has_default_read,
-            (
-                Principal::User(_) | Principal::Token(_) | Principal::Ingress(_),
-                Permission::Dial,
-            ) => self.policy.keeps_default_dial(self.principal.kind()),
-            (Principal::Agent(_) | Principal::Cluster(_), Permission::Read | Permission::Dial)
-            | (Principal::Token(_) | Principal::Ingress(_), Permission::Read)
-            | (_, Permission::Tunnel | Permission::Admin) => false,
-        }
+    pub fn has_default(&self) -> bool {
+        self.has_default
     }
 }

@@ -44,8 +44,8 @@ const PRINCIPALS: [&str; 5] = [
 fn defaults_match_the_documentation() {
     let policy = policy(Vec::new());
     for (who, rights) in [
-        ("user:alice", &[Permission::Read, Permission::Dial][..]),
-        ("token:ci", &[Permission::Dial]),
+        ("user:alice", &[][..]),
+        ("token:ci", &[]),
         ("ingress:127.0.0.1:8123", &[Permission::Dial]),
         ("agent:a1", &[]),
         ("cluster:b.example.org", &[]),
@@ -117,11 +117,11 @@ fn grants_only_add_other_permissions() {
     )]);
     for (who, may, expected) in [
         ("user:alice", Permission::Read, true),
-        ("user:alice", Permission::Dial, true),
+        ("user:alice", Permission::Dial, false),
         ("user:alice", Permission::Tunnel, false),
         ("user:alice", Permission::Admin, true),
-        ("user:bob", Permission::Read, true),
-        ("user:bob", Permission::Dial, true),
+        ("user:bob", Permission::Read, false),
+        ("user:bob", Permission::Dial, false),
         ("user:bob", Permission::Admin, false),
         ("token:ci", Permission::Read, true),
         ("token:ci", Permission::Admin, true),

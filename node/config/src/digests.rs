@@ -17,7 +17,7 @@ impl ProxySpec {
     fn grant_lines(&self) -> BTreeSet<String> {
         let mut lines = BTreeSet::new();
         let mut patterns = BTreeSet::new();
-        for kind in self.policy().unrestricted_kinds() {
+        for kind in self.kinds_without_grants() {
             lines.insert(format!("default\t{kind}\n"));
         }
         if self.read_needs_grant {

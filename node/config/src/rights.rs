@@ -30,7 +30,15 @@ impl ProxySpec {
     pub fn policy(&self) -> Policy {
         Policy::new(self.common.cluster.clone(), self.grants.clone())
             .with_default_dial(!self.dial_needs_grant)
-            .with_default_read(!self.read_needs_grant)
+    }
+
+    /// Returns the kinds of principals that no grant of `dial` names, unless `dial_needs_grant` is set. Proxies compare
+    /// this list, so it must stay the same for the same config.
+    pub(super) fn kinds_without_grants(&self) -> Vec<&'static str> {
+        let policy = self.policy();
+        let mut kinds = vec!["user", "token", "ingress"];
+        kinds.retain(|kind| !self.dial_needs_grant && !policy.has_dial_grants(kind));
+        kinds
     }
 
     /// Returns the principals of each right, each as its kind and its pattern.

@@ -56,6 +56,7 @@ use std::sync::{Arc, LazyLock};
 
 use certs::Credentials;
 use mesh_os::Feature;
+use mesh_proto::grant::Policy;
 use mesh_proto::name::{Cluster, NodeName};
 use mesh_proto::wire::SERVICES_MAX;
 
@@ -389,9 +390,7 @@ fn read_proxy(
     let dial_needs_grant = proxy.dial_needs_grant.unwrap_or_default();
     spec.has_default_identity_limit = !check.is_set(quic::IDENTITY_LIMIT_KEY);
     let grants = RootSection::grant().read(check, "");
-    let grants = validate_each("grant", grants, |table, grant| {
-        grant.validate(check, table, dial_needs_grant)
-    });
+    let grants = validate_each("grant", grants, |table, grant| grant.validate(check, table));
     spec.grant_origins = GrantOrigins::new(check, grants.as_deref().unwrap_or_default());
     let trust = RootSection::trust().read(check, "");
     let trust =
@@ -425,7 +424,14 @@ fn read_proxy(
             own: &own.identity().cluster,
             trust: trust.as_deref().unwrap_or_default(),
         };
-        sso_bypass::warn(check, clusters, grants, dial_needs_grant, &sites);
+        sso_bypass::warn(check, clusters, grants, &sites);
+        let policy = Policy::new(clusters.own.clone(), grants.to_vec());
+        let published = Published {
+            clusters,
+            ingresses: ingresses.as_deref().unwrap_or_default(),
+            sites: &spec.sites,
+        };
+        published.warn(check, &policy.with_default_dial(!dial_needs_grant));
     }
     if let Some(ingresses) = &ingresses {
         acme::check_rules(check, &proxy, ingresses, &spec.sites);
@@ -468,3 +474,4 @@ fn check_certified<T: PartialEq + Display>(
         );
     }
 }
+use super::access::missing_grants::Published;

@@ -83,7 +83,7 @@ impl Settings {
         Ok(self)
     }
 
-    /// Sets `proxy.dial_needs_grant`: whether only grants permit dials at this proxy.
+    /// Sets `proxy.dial_needs_grant`: whether the program and the visitors of sites and ports need a grant.
     pub fn set_dial_needs_grant(&mut self, needs_grant: bool) -> &mut Self {
         if let RoleBase::Proxy(proxy) = &mut self.0.base {
             proxy.dial_needs_grant = needs_grant;
@@ -104,14 +104,6 @@ impl Settings {
     pub fn set_adopt_denials(&mut self, adopts: bool) -> &mut Self {
         if let RoleBase::Proxy(proxy) = &mut self.0.base {
             proxy.adopt_denials = adopts;
-        }
-        self
-    }
-
-    /// Sets `proxy.read_needs_grant`: whether users need a grant to see the activity of others.
-    pub fn set_read_needs_grant(&mut self, needs_grant: bool) -> &mut Self {
-        if let RoleBase::Proxy(proxy) = &mut self.0.base {
-            proxy.read_needs_grant = needs_grant;
         }
         self
     }

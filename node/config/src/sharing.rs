@@ -139,12 +139,16 @@ impl Checker<'_> {
         }
     }
 
+    /// Whether a follower has `key` from its source, which has checked it by the rules of its own version.
+    pub(super) fn is_from_snapshot(&self, key: &str) -> bool {
+        let is_copied = |file: &Path| file.starts_with(COPY_DIR);
+        self.named.copy.is_some() && is_in(&self.origins.find(key).0, &is_copied)
+    }
+
     /// Records a resolved path. If a file of the copy names it, returns its place in the copy.
     pub(super) fn confine(&mut self, key: &str, path: PathBuf) -> Option<PathBuf> {
         if let Some(copy) = &self.named.copy
-            && is_in(&self.origins.find(key).0, &|file| {
-                file.starts_with(COPY_DIR)
-            })
+            && self.is_from_snapshot(key)
         {
             return match name_in_copy(&path).or_else(|| name_within(&copy.directory, &path)) {
                 Some(name) => Some(Path::new(COPY_DIR).join(name)),
@@ -363,12 +367,10 @@ impl ProxySpec {
             return Err(report.into_errors());
         };
         combined.take_access(&read);
-        // An embedding program may have set them.
+        // An embedding program may have set it.
         let before = self.sharing.files.as_deref();
         combined.base.dial_needs_grant |=
             self.dial_needs_grant && !before.is_some_and(|it| it.dial_needs_grant);
-        combined.base.read_needs_grant |=
-            self.read_needs_grant && !before.is_some_and(|it| it.read_needs_grant);
         combined.sharing.files = Some(copy.clone());
         Ok(combined)
     }

@@ -37,6 +37,7 @@ pub struct SharedFiles {
     /// The names of the files that are left out because they have a private key.
     pub withheld: Vec<String>,
     pub dial_needs_grant: bool,
+    /// Whether the source has written the key. Only a follower of version 0.6.0 acts on it.
     pub read_needs_grant: bool,
 }
 

@@ -7,6 +7,7 @@ mod access;
 mod documents;
 mod every_key;
 mod formats;
+mod grants;
 mod health;
 mod ingresses;
 mod kube_access;

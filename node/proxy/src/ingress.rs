@@ -163,7 +163,7 @@ pub(super) struct Ingress {
     /// The name in the principal, the log and the metrics.
     name: ListenRange,
     ports: BoundPorts,
-    /// The principal of users that are not authenticated.
+    /// The principal of users that are not authenticated. For a site, apply [`Actor::choosing_target`].
     anonymous: Actor,
     /// For an ingress with `redirect` and trusted proxies: the one to which it redirects.
     https: Live<Weak<Self>>,

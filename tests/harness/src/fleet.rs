@@ -42,7 +42,7 @@ pub fn tcp_ingress(agent: &str, target: &str) -> Result<IngressConfig> {
     Ok(IngressConfig::new(any_port(), kind))
 }
 
-/// Returns the config of a proxy for tests: loopback, free ports, a short drain.
+/// Returns the config of a proxy for tests: loopback, free ports, a short drain, and a grant for everyone.
 ///
 /// # Errors
 /// If the name is invalid.
@@ -51,6 +51,7 @@ pub fn proxy_config(pki: &Pki, name: &str) -> Result<ProxyConfig> {
     config.common.quic.listen = any_port();
     config.common.drain_deadline = Duration::from_secs(5);
     config.drain_notice = Duration::ZERO;
+    config.grants = vec![crate::access::everyone()?];
     Ok(config)
 }
 

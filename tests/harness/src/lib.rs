@@ -3,6 +3,7 @@
 //! | module | content |
 //! |---|---|
 //! | [`pki`] | a temporary certificate authority and its identities |
+//! | [`access`] | the grant for tests that are not about access |
 //! | [`fleet`] | proxies and agents in the test process, on free ports |
 //! | [`binary`] | the `mesh` binary and its processes |
 //! | [`ports`] | ports that belong to one test |
@@ -32,6 +33,7 @@
 //! | [`logs`] | captures the log of nodes in the test process |
 //! | [`netns`] | network namespaces |
 
+pub mod access;
 pub mod binary;
 pub mod browser;
 pub mod clusters;

@@ -1,18 +1,21 @@
-//! For random configs, the reports about access agree with what real requests get.
+//! For random configs, the reports about access agree with what real requests get, and no client gets more than with
+//! version 0.6.0.
 
 use certs::Kind;
 use mesh_config::api::admin_api::{AccessLevel, AccessListQuery, SitesQuery};
-use mesh_config::{Credential, Entrance, ProxySpec, RoleSpec};
+use mesh_config::{Coverage, Credential, Entrance, ProxySpec, RoleSpec};
 use mesh_harness::Result;
 use mesh_harness::fleet::service;
 use mesh_harness::sim::{Fleet, HostId, Service, World, run, settings};
+use mesh_proto::actor::Actor;
+use mesh_proto::principal::Principal;
 use mesh_proxy::{Caller, Reader, View};
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom as _;
 use rand::{Rng as _, SeedableRng as _};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-const CONFIGS: u64 = 12;
+const CONFIGS: u64 = 16;
 const PORTS: [u16; 3] = [81, 82, 83];
 const TCP_PORT: u16 = 84;
 const SITES: usize = 6;
@@ -26,6 +29,8 @@ struct Generator {
     auths: [String; 2],
     /// Lists of networks, of which each has at least one of the two clients.
     lists: [String; 3],
+    /// The share of the ingresses that have a grant.
+    granted_share: f64,
 }
 
 impl Generator {
@@ -67,7 +72,7 @@ impl Generator {
         let narrow = self.sometimes(0.5, format!("targets = ['{service}']\n"));
         let grant =
             format!("[[grant]]\nwho = ['ingress:0.0.0.0:{port}']\nmay = ['dial']\n{narrow}");
-        self.sometimes(0.8, grant)
+        self.sometimes(self.granted_share, grant)
     }
 
     fn site(&mut self, number: usize) -> String {
@@ -86,7 +91,8 @@ impl Generator {
     }
 
     fn config(&mut self) -> String {
-        let mut text = "role = 'proxy'\nproxy.dial_needs_grant = true\n".to_owned();
+        let mut text = "role = 'proxy'\n".to_owned();
+        text += &self.sometimes(0.25, "proxy.dial_needs_grant = true\n".to_owned());
         for port in PORTS {
             let keys = self.auth() + &self.networks() + &self.grant(port);
             text += &format!("[[ingress]]\nkind = 'sites'\nlisten = '0.0.0.0:{port}'\n{keys}");
@@ -102,7 +108,10 @@ impl Generator {
         );
         keys += &self.grant(TCP_PORT);
         text += &format!("[[ingress]]\nkind = 'tcp'\nlisten = '0.0.0.0:{TCP_PORT}'\n{keys}");
-        text += "[[grant]]\nwho = ['token:ci']\nmay = ['dial']\n";
+        text += &self.sometimes(
+            0.7,
+            "[[grant]]\nwho = ['token:ci']\nmay = ['dial']\n".to_owned(),
+        );
         text.extend((0..SITES).map(|number| self.site(number)));
         text
     }
@@ -137,7 +146,7 @@ impl Visit<'_> {
     }
 
     /// Decides by the list of entrances. That knows only whether any address is admitted.
-    fn is_listed(self, world: &World, spec: &ProxySpec) -> Result<bool> {
+    fn expected(self, world: &World, spec: &ProxySpec) -> Result<Expected> {
         let host = spec.sites.lookup(self.host);
         let site = host.as_ref().and_then(|host| host.for_path("/"));
         let is_visited = |entrance: &Entrance<'_>| {
@@ -145,19 +154,42 @@ impl Visit<'_> {
                 && entrance.site().map(|site| &site.label) == site.map(|site| &site.label)
         };
         let Some(entrance) = spec.entrances().find(is_visited) else {
-            return Ok(false);
+            return Ok(Expected::default());
         };
-        let principal = match entrance.credentials().as_deref() {
+        let principal: Principal = match entrance.credentials().as_deref() {
             Ok([Credential::None]) => format!("ingress:0.0.0.0:{}", self.port).parse()?,
             Ok([Credential::Token(_)]) if self.has_token => "token:ci".parse()?,
-            _ => return Ok(false),
+            _ => return Ok(Expected::default()),
         };
         let offers = entrance.via.offers(spec.clusters(), host.as_ref());
         let address = Some(world.net().ip(self.client));
         let is_admitted = entrance.ingress.check_client(address).is_ok()
             && site.is_none_or(|site| site.check_client(address).is_ok());
-        Ok(is_admitted && offers[0].is_granted(&spec.policy(), &principal))
+        let client = Actor::from(principal.clone()).choosing_target(entrance.lets_client_choose());
+
+        // All grants of these configs give `dial`, and each names one principal.
+        let kind = principal.kind();
+        let is_kind_named = spec.grants.iter().any(|grant| grant.who[0].kind() == kind);
+        let had_default = !spec.dial_needs_grant && !is_kind_named;
+        let has_wildcard = site.is_some_and(|site| site.name.starts_with('*'));
+        let has_default = had_default && kind == "ingress" && !has_wildcard;
+        let has_grant = spec.grants.iter().any(|grant| {
+            grant.who[0].matches(&principal) && offers[0].coverage(grant) != Coverage::Nothing
+        });
+        Ok(Expected {
+            by_list: is_admitted && offers[0].is_granted(&spec.policy(), &client),
+            by_manual: is_admitted && (has_default || has_grant),
+            by_release_0_6: is_admitted && (had_default || has_grant),
+        })
     }
+}
+
+/// Whether a visit is served, by three sources.
+#[derive(Debug, Default)]
+struct Expected {
+    by_list: bool,
+    by_manual: bool,
+    by_release_0_6: bool,
 }
 
 async fn compare(world: &mut World, number: u64) -> Result {
@@ -178,6 +210,7 @@ async fn compare(world: &mut World, number: u64) -> Result {
             format!("['{two}']"),
             format!("['{one}', '{two}']"),
         ],
+        granted_share: if number.is_multiple_of(2) { 0.8 } else { 0.0 },
     };
     let text = generator.config();
     let config = settings(world, Kind::Proxy, &text)?;
@@ -231,10 +264,12 @@ async fn compare(world: &mut World, number: u64) -> Result {
                         has_token,
                     };
                     let is_served = visit.is_served(world, &fleet).await;
-                    assert_eq!(
-                        visit.is_listed(world, &spec)?,
-                        is_served,
-                        "{visit:?} with\n{text}"
+                    let expected = visit.expected(world, &spec)?;
+                    assert!(
+                        expected.by_list == is_served
+                            && expected.by_manual == is_served
+                            && (expected.by_release_0_6 || !is_served),
+                        "served: {is_served}, {expected:?} for {visit:?} with\n{text}"
                     );
                     served.extend(is_served.then_some(visit));
                 }

@@ -7,6 +7,8 @@
 
 use std::sync::Arc;
 
+use mesh_proto::site::SiteTable;
+
 use crate::{
     AgentSelector, AuthSpec, ClientNetworks, IngressProtocol, IngressSpec, PortSpec, ProxySpec,
     Site, SiteScheme, SsoAuth, TokenTable,
@@ -67,15 +69,23 @@ pub enum Closed {
 impl ProxySpec {
     /// Returns all entrances: those of each site together, and then those of the other ingresses.
     pub fn entrances(&self) -> impl Iterator<Item = Entrance<'_>> {
-        // There can be thousands of ports, so they are not visited for each site.
-        let is_for_sites = |ingress: &&IngressSpec| ingress.entrance().is_none();
-        let for_sites: Vec<&IngressSpec> = self.ingresses.iter().filter(is_for_sites).collect();
-        let of_sites = self.sites.iter().flat_map(move |site| {
-            let ingresses = for_sites.clone().into_iter();
-            ingresses.flat_map(move |ingress| ingress.entrances_to(site))
-        });
-        of_sites.chain(self.ingresses.iter().filter_map(IngressSpec::entrance))
+        entrances(&self.ingresses, &self.sites)
     }
+}
+
+/// See [`ProxySpec::entrances`].
+pub(super) fn entrances<'a>(
+    ingresses: &'a [IngressSpec],
+    sites: &'a SiteTable<Site>,
+) -> impl Iterator<Item = Entrance<'a>> {
+    // There can be thousands of ports, so they are not visited for each site.
+    let is_for_sites = |ingress: &&IngressSpec| ingress.entrance().is_none();
+    let for_sites: Vec<&IngressSpec> = ingresses.iter().filter(is_for_sites).collect();
+    let of_sites = sites.iter().flat_map(move |site| {
+        let ingresses = for_sites.clone().into_iter();
+        ingresses.flat_map(move |ingress| ingress.entrances_to(site))
+    });
+    of_sites.chain(ingresses.iter().filter_map(IngressSpec::entrance))
 }
 
 impl IngressSpec {
@@ -106,6 +116,11 @@ impl IngressSpec {
         served.map(|via| Entrance { ingress: self, via })
     }
 
+    /// Whether its clients name their targets: the kinds `http`, `socks5` and `connect`.
+    pub fn is_gateway(&self) -> bool {
+        self.entrance().is_some_and(Entrance::lets_client_choose)
+    }
+
     /// Whether a load balancer or a CDN brings the clients, and reports their addresses.
     pub fn has_front(&self) -> bool {
         !self.kind_keys.accept_proxy.is_empty() || !self.trusted_proxies().is_empty()
@@ -122,6 +137,15 @@ impl<'a> Entrance<'a> {
         match self.via {
             Via::Site(site) | Via::HttpTarget(site) => Some(site),
             Via::Ports(_) | Via::Gateway(_) => None,
+        }
+    }
+
+    /// Whether the client selects the agent or the target, and therefore needs a grant.
+    pub fn lets_client_choose(self) -> bool {
+        match self.via {
+            Via::Site(site) | Via::HttpTarget(site) => site.lets_client_choose(),
+            Via::Ports(_) => false,
+            Via::Gateway(_) => true,
         }
     }
 

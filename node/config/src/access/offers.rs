@@ -1,8 +1,9 @@
 //! What the clients of an [entrance](super::entrances) can request, and how much of that a grant covers.
 
-use mesh_proto::actor::UserAttributes;
-use mesh_proto::grant::{DialScope, Grant, OfferedAgents, OfferedTargets, Policy};
-use mesh_proto::principal::Principal;
+use mesh_proto::actor::Actor;
+use mesh_proto::grant::{
+    AgentPattern, DialScope, Grant, OfferedAgents, OfferedTargets, Policy, TargetPattern,
+};
 use mesh_proto::site::NameMatch;
 use mesh_proto::target::{IpProtocol, TargetRange};
 use mesh_proto::{AgentRef, Cluster, NodeName, Target};
@@ -183,14 +184,36 @@ impl<'a> Offer<'a> {
         }
     }
 
-    /// Whether `principal` may dial at least a part of the offer.
-    pub fn is_granted(&self, policy: &Policy, principal: &Principal) -> bool {
+    /// Returns the `agents` of the narrowest grant that covers the offer. `None` is a grant without that key.
+    pub(super) fn agent_pattern(&self) -> Option<AgentPattern> {
+        match self.agents() {
+            OfferedAgents::Any => None,
+            OfferedAgents::Matching(pattern) => pattern.parse().ok(),
+            // A cluster directly below the own one has a name like an agent's, so no pattern covers it.
+            OfferedAgents::One(scope) => {
+                Some(AgentPattern::from_scope(scope)).filter(|agent| agent.covers(scope, self.own))
+            }
+        }
+    }
+
+    /// Like [`Self::agent_pattern`], for the `targets` of a site or a gateway.
+    pub(super) fn target_pattern(&self) -> Option<TargetPattern> {
+        match &self.targets {
+            Targets::AnyTcp | Targets::Range(_) => None,
+            Targets::One(target) => Some(TargetPattern::exactly(target)),
+            Targets::Services(pattern) => pattern.parse().ok(),
+        }
+    }
+
+    /// Whether `client` may dial at least a part of the offer.
+    pub fn is_granted(&self, policy: &Policy, client: &Actor) -> bool {
+        let principal = &client.principal;
+        let permissions = policy.of(principal, &client.attributes);
         // This is the usual case, for which the policy has an index.
         if let (OfferedAgents::One(scope), Targets::One(target)) = (self.agents(), &self.targets) {
-            let permissions = policy.of(principal, UserAttributes::NONE);
             return permissions.may_dial_in(scope, IpProtocol::Tcp, Some(target));
         }
-        if policy.unrestricted_kinds().contains(&principal.kind()) {
+        if permissions.has_default() {
             return true;
         }
         let principals = std::slice::from_ref(principal);

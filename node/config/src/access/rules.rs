@@ -212,7 +212,7 @@ impl AccessRules {
         }
         let everywhere = Scope::default();
         let mut patterns = BTreeSet::new();
-        let mut defaults = spec.policy().unrestricted_kinds();
+        let mut defaults = spec.kinds_without_grants();
         defaults.extend((!spec.read_needs_grant).then_some("read"));
         self.add("the rights without a grant", &everywhere, listed(defaults));
         for (right, holders) in spec.rights() {

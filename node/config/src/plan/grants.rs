@@ -1,4 +1,4 @@
-//! The rights that principals gain or lose through grants and their defaults.
+//! The rights that principals gain or lose through grants and the default.
 
 use std::collections::BTreeMap;
 
@@ -6,47 +6,21 @@ use mesh_proto::grant::Permission;
 
 use super::access::{AccessChange, directions};
 use crate::ProxySpec;
-use crate::Site;
-use crate::api::sso::can_match_logins;
-use crate::rights::{Patterns, Right, listed, texts};
+use crate::rights::{Patterns, Right, listed};
 
 /// The most rights of a principal with which a changed one is compared, which keeps the cost linear. Beyond that, a
 /// plan can list a right that the principal has in both configs.
 const COMPARED_RIGHTS_MAX: usize = 64;
 
 pub(super) fn compare(old: &ProxySpec, new: &ProxySpec) -> Vec<AccessChange> {
-    let grants = old.grants.iter().chain(&new.grants);
-    let patterns = grants.flat_map(|grant| &grant.who);
-    let groups = texts(patterns.filter(|who| who.has_groups()));
-    // A grant for logins by single sign-on always has an effect, because they have no default rights.
-    let has_logins = [old, new].map(|spec| spec.sites.iter().any(Site::is_for_logins));
-    let sets = [old, new].map(|spec| spec.sets.members());
-    let has_defaults = |who: &String| {
-        let members = sets.iter().filter_map(|sets| sets.get(who).copied());
-        let members = members.flatten();
-        let matches_logins =
-            has_logins.contains(&true) && members.chain([who]).any(|it| can_match_logins(it));
-        !groups.contains(who) && !matches_logins
-    };
-    let [old, new] = [old, new].map(|spec| {
-        (
-            spec.policy().unrestricted_kinds(),
-            spec.rights(),
-            !spec.read_needs_grant,
-        )
-    });
+    let [old, new] = [old, new].map(|spec| (spec.policy().has_default_dial(), spec.rights()));
     let mut changes = Vec::new();
     for (effect, with, without) in directions(&old, &new) {
-        let (defaults, rights, all_read) = with;
-        let (other_defaults, other_rights, other_all_read) = without;
-        if *all_read && !other_all_read {
-            changes.push(effect.of("user:*", "the right \"read\" without a grant"));
-        }
-        for kind in defaults {
-            if !other_defaults.contains(kind) {
-                let what = "dial every target of every agent without a grant";
-                changes.push(effect.of(format!("{kind}:*"), what));
-            }
+        let (has_default, rights) = with;
+        let (other_has_default, other_rights) = without;
+        if *has_default && !other_has_default {
+            let what = "dial the fixed targets of sites and ports without a grant";
+            changes.push(effect.of("ingress:*", what));
         }
         let mut by_principal: BTreeMap<&str, Vec<&Right>> = BTreeMap::new();
         for (right, principals) in other_rights {
@@ -58,12 +32,8 @@ pub(super) fn compare(old: &ProxySpec, new: &ProxySpec) -> Vec<AccessChange> {
             let unchanged = other_rights.get(right);
             for principal in principals {
                 let (kind, who) = principal;
-                let has_effect = match right.may {
-                    Permission::Dial => !(other_defaults.contains(kind) && has_defaults(who)),
-                    // Only users can use the admin API.
-                    Permission::Read => *kind == "user" && !(*other_all_read && has_defaults(who)),
-                    Permission::Tunnel | Permission::Admin => *kind == "user",
-                };
+                // Only users can use the admin API.
+                let has_effect = right.may == Permission::Dial || *kind == "user";
                 if !has_effect || unchanged.is_some_and(|all| all.contains(principal)) {
                     continue;
                 }

@@ -19,7 +19,7 @@ use crate::{AuthSpec, Coverage, Entrance, IngressSpec, Offer, ProxySpec};
 /// Replaces the star of a pattern, which gives a name that no narrower pattern is likely to match.
 const ANY_NAME: &str = "x0x0";
 
-/// The scopes that a principal may dial; `None` if it has the default right.
+/// The scopes that a principal may dial; `None` if it has the default, and so no grant.
 type Rights = Option<BTreeSet<usize>>;
 
 /// Clients whose rights change in the same way.
@@ -155,13 +155,23 @@ impl<'a> SiteGrants<'a> {
     pub(super) fn effect(&self, clients: &Clients, entrance: Entrance<'_>) -> Option<AccessEffect> {
         let offers = entrance.via.offers(self.specs[1].clusters(), None);
         let (main, standby) = offers.split_first()?;
-        self.effect_on(clients, main).or_else(|| {
-            self.effect_on(clients, standby.first()?)?;
+        let by_default = match entrance.lets_client_choose() {
+            true => Coverage::Nothing,
+            false => Coverage::All,
+        };
+        self.effect_on(clients, main, by_default).or_else(|| {
+            self.effect_on(clients, standby.first()?, by_default)?;
             Some(AccessEffect::MayChange)
         })
     }
 
-    fn effect_on(&self, clients: &Clients, offer: &Offer<'_>) -> Option<AccessEffect> {
+    /// `by_default` is how much of `offer` the default covers.
+    fn effect_on(
+        &self,
+        clients: &Clients,
+        offer: &Offer<'_>,
+        by_default: Coverage,
+    ) -> Option<AccessEffect> {
         let coverage = |scope: &usize| {
             count_step();
             offer.coverage(self.scopes[*scope])
@@ -175,7 +185,7 @@ impl<'a> SiteGrants<'a> {
         }
         let sides = clients.rights.each_ref().map(|rights| match rights {
             Some(scopes) => best(scopes.iter().map(coverage)),
-            None => Coverage::All,
+            None => by_default,
         });
         match sides {
             [Coverage::All, Coverage::All] | [Coverage::Nothing, Coverage::Nothing] => None,
@@ -217,10 +227,9 @@ impl<'a> SiteGrants<'a> {
         };
         let (policies, attributes) = (self.policies.as_ref()?, UserAttributes::new(groups, false));
         Some([0, 1].map(|side| {
-            let policy = &policies[side];
-            let has_default = policy.unrestricted_kinds().contains(&principal.kind());
-            let grants = policy.of(&principal, &attributes).dial_grants().into_iter();
-            (!has_default).then(|| {
+            let permissions = policies[side].of(&principal, &attributes);
+            let grants = permissions.dial_grants().into_iter();
+            (!permissions.has_default()).then(|| {
                 grants
                     .map(|position| self.scope_ids[side][position])
                     .collect()

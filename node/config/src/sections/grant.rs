@@ -12,6 +12,7 @@ use crate::Origin;
 use crate::checker::Checker;
 use crate::declare::section;
 use crate::key::full_key;
+use crate::rights::listed;
 use crate::setting::Setting;
 use crate::values::{parsed, strings, word};
 
@@ -23,7 +24,8 @@ section! {
         ///
         /// `dial` permits connections to targets. The other rights apply to the admin API, so only users can use them.
         /// `read` shows the status, peers, tunnels, and all agents and streams. `tunnel` changes tunnels. `admin` includes
-        /// `read`, and also drains nodes and revokes certificates.
+        /// `read`, and also drains nodes and revokes certificates. These three apply to the whole cluster, so a grant with
+        /// `agents` or `targets` cannot give them.
         may: BTreeSet<Permission> => word(Permission::ALL.map(|right| (right.as_str(), right)))
             .list()
             .not_empty()
@@ -49,12 +51,7 @@ section! {
 }
 
 impl GrantSection {
-    pub(super) fn validate(
-        self,
-        check: &mut Checker<'_>,
-        table: &str,
-        dial_needs_grant: bool,
-    ) -> Option<Grant> {
+    pub(super) fn validate(self, check: &mut Checker<'_>, table: &str) -> Option<Grant> {
         let may = self.may?;
         for key in [full_key(table, "agents"), full_key(table, "targets")] {
             if check.is_set(&key) && !may.contains(&Permission::Dial) {
@@ -63,16 +60,6 @@ impl GrantSection {
             }
         }
         let who = self.who?;
-        // The kinds in `who` lose their default right to dial. Without them, removing a name would widen access.
-        if who.is_empty() && may.contains(&Permission::Dial) && !dial_needs_grant {
-            let remedy = "set proxy.dial_needs_grant = true, or name the kind that may no longer dial, \
-                as in who = [\"user:*\"] with agents = []; otherwise a kind that no grant names may dial everything";
-            return check.reject(
-                &full_key(table, "who"),
-                "is empty in a grant of \"dial\"",
-                remedy,
-            );
-        }
         let user_rights: Vec<String> = may
             .iter()
             .filter(|right| **right != Permission::Dial)
@@ -86,13 +73,44 @@ impl GrantSection {
             let warning = format!("only users can use {rights}, and this grant names no user");
             check.warn(&full_key(table, "who"), &warning);
         }
-        Some(Grant {
+        let grant = Grant {
             who,
             may,
             agents: self.agents?,
             targets: self.targets?,
-        })
+        };
+        // A source that accepts such a grant must still be able to change its followers.
+        if !check.is_from_snapshot(&full_key(table, "may")) {
+            check_limits(check, table, &grant)?;
+        }
+        Some(grant)
     }
+}
+
+/// Rejects a grant whose `agents` or `targets` seem to limit a right that applies to the whole cluster.
+fn check_limits(check: &mut Checker<'_>, table: &str, grant: &Grant) -> Option<()> {
+    let mut unlimited = grant.may.clone();
+    let has_dial = unlimited.remove(&Permission::Dial);
+    let has_limits = grant.agents.is_some() || grant.targets.is_some();
+    if !has_dial || !has_limits || unlimited.is_empty() {
+        return Some(());
+    }
+    let rights = listed(unlimited.iter().map(|right| format!("\"{right}\"")));
+    let for_dials = Grant {
+        may: [Permission::Dial].into(),
+        ..grant.clone()
+    };
+    let for_cluster = Grant {
+        who: grant.who.clone(),
+        may: unlimited,
+        agents: None,
+        targets: None,
+    };
+    check.reject(
+        &full_key(table, "may"),
+        format!("gives {rights} for the whole cluster, because agents and targets limit only \"dial\""),
+        format!("if you intend that, write two grants: [[grant]] {for_dials} and [[grant]] {for_cluster}"),
+    )
 }
 
 /// The places of the grants of a loaded config.

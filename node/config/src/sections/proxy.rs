@@ -108,9 +108,10 @@ settings! {
         /// timers.
         agent_idle_timeout_max: Duration = seconds(600) =>
             duration(Duration::ZERO..=seconds(3600)).live_for_new_connections(),
-        /// Whether only grants permit dials.
+        /// Whether the anonymous visitors of every site and port need a grant.
         ///
-        /// Otherwise users, tokens and ingresses may dial everything while no [grant](#grant) of `dial` names their kind.
+        /// Otherwise they reach the target that the config names, while no [grant](#grant) of `dial` names an ingress.
+        /// All other clients always need a grant.
         dial_needs_grant: bool = false => boolean().live(),
         /// The included directory whose grants, sets, sites and ingresses other proxies may follow.
         ///
@@ -122,20 +123,19 @@ settings! {
         /// That proxy must have `serve_config`, and then [controls access](follow.md) here. It needs `state_dir` and
         /// `tls.deny`.
         follow: Option<NodeName> = None => name("a name").optional().example(r#""proxy-1""#).live(),
-        /// Whether a reload ends the open streams and requests that this proxy would now refuse.
-        ///
-        /// Without it, most of them [outlast a removed grant or token](security.md#revoking-access).
-        end_revoked: bool = false => boolean().live(),
+        /// A reload always [ends the connections](security.md#revoking-access) that this proxy would now refuse.
+        end_revoked: bool = true => only_true("a proxy always ends the connections that it would now refuse"),
         /// Whether this proxy also enforces the deny lists of its peers.
         ///
         /// It keeps revoked certificates out after the proxy has [missed an entry](certificates.md#adopting-the-entries-of-peers),
         /// but lets [a stolen proxy](security.md#adopted-denials) lock out users and agents.
         adopt_denials: bool = false => boolean().live(),
-        /// Whether users need a grant of `read` or `admin` to see the activity of others.
-        ///
-        /// Without such a grant, a user then [sees only](admin-api.md#users-without-the-right-read) their own streams and the
-        /// agents that they may dial.
-        read_needs_grant: bool = false => boolean().live(),
+        /// Users always need a grant of `read` or `admin` to see the activity of others.
+        read_needs_grant: bool = false => only_true(
+            "users always need a grant to see the activity of others, such as who = [\"user:*\"] with may = [\"read\"]"
+        )
+        .shown(|is_written| is_written.then_some(true))
+        .if_absent("`true`"),
         /// Whether this proxy shares ACME certificates and their private keys with its peers.
         ///
         /// ACME with [several proxies](http.md#several-proxies) needs it on each of them. Every proxy of the cluster can
@@ -156,13 +156,29 @@ settings! {
         keys: ProxyKeys,
         /// The settings that both roles have.
         common: CommonSpec,
-        /// Grants, in addition to the defaults of [`mesh_proto::grant`].
+        /// The [grants](mesh_proto::grant), which give clients their rights.
         grants: Vec<Grant>,
         /// The store of tunnel resources; without it there are none.
         store: Option<StoreUrl>,
         /// Other clusters, whose proxies may connect here and may be dialled.
         trust: Vec<TrustConfig>,
     }
+}
+
+/// A switch for what a proxy now always does. `true` stays valid, because a config needs it after a rollback.
+///
+/// A follower ignores `false` in a snapshot: an error would keep out all later changes of its source.
+fn only_true(reason: &'static str) -> Setting<bool> {
+    let checked = boolean().and_then(move |check, key, is_on| {
+        if is_on || check.is_from_snapshot(key) {
+            return Some(is_on);
+        }
+        check.reject(key, format!("cannot be false: {reason}"), "remove the key")
+    });
+    checked
+        .shown(|is_on| *is_on)
+        .no_effect("with `true`, and `false` is an error")
+        .live()
 }
 
 impl Deref for ProxyBase {

@@ -286,6 +286,11 @@ impl Site {
             .is_some_and(|(agents, target)| agents.fixed().is_none() || target.fixed().is_none())
     }
 
+    /// Whether `agent`, `target` or `http_target` has `{}`. Visitors then need a grant, even if they are anonymous.
+    pub fn lets_client_choose(&self) -> bool {
+        self.is_templated() || self.http_target.is_some() && self.fixed_http_target().is_none()
+    }
+
     fn is_wildcard(&self) -> bool {
         self.name.starts_with('*')
     }

@@ -23,21 +23,12 @@ pub(super) fn warn(
     check: &mut Checker<'_>,
     clusters: KnownClusters<'_>,
     grants: &[Grant],
-    dial_needs_grant: bool,
     sites: &[&Site],
 ) {
     if sites.is_empty() {
         return;
     }
     let mut warn = |key: &str, text: &str| check.warn_of(WarningKind::SsoBypass, key, text);
-    if !dial_needs_grant && !grants.iter().any(lets_users_dial) {
-        let labels = Vec::from_iter(sites.iter().map(|it| it.label.as_str()));
-        let risk = risk("every user with a join file", &labels);
-        return warn(
-            "proxy.dial_needs_grant",
-            &format!("{risk}: set this key, and grant users only other targets"),
-        );
-    }
     let scopes = distinct_scopes(grants);
     let policy = Policy::new(
         clusters.own.clone(),

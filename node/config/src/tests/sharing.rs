@@ -124,10 +124,9 @@ fn only_the_files_that_shared_ones_name_travel() {
 }
 
 #[test]
-fn the_stricter_defaults_apply() {
+fn the_stricter_default_applies() {
     let files = with_shared();
-    let keys =
-        |value| format!("proxy.dial_needs_grant = {value}\nproxy.read_needs_grant = {value}");
+    let keys = |value| format!("proxy.dial_needs_grant = {value}");
     for (source, follower) in [(false, false), (false, true), (true, false)] {
         files.write("shared/a.toml", &keys(source));
         let spec = follow(
@@ -135,10 +134,7 @@ fn the_stricter_defaults_apply() {
             &load(&files, SOURCE).unwrap().sharing.files.unwrap(),
         )
         .unwrap();
-        assert_eq!(
-            [spec.dial_needs_grant, spec.read_needs_grant],
-            [source || follower; 2]
-        );
+        assert_eq!(spec.dial_needs_grant, source || follower);
     }
 }
 

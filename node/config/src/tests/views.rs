@@ -136,11 +136,9 @@ fn a_reload_with_a_config_keeps_what_the_program_has_set() {
     }
 
     let mut running = Settings::from(loaded(&files).config);
-    running
-        .set_read_needs_grant(true)
-        .set_dial_needs_grant(false);
+    running.set_dial_needs_grant(false);
     let spec = proxy(reload(running, loaded(&files).config));
-    assert!(spec.read_needs_grant && !spec.dial_needs_grant);
+    assert!(!spec.dial_needs_grant);
 }
 
 #[test]

@@ -98,6 +98,7 @@ impl OnDemandSites {
         let may_visit = |(ingress, visitor): &(IngressSpec, Actor)| match site.auth_at(ingress) {
             AuthSpec::Open | AuthSpec::Login(_) | AuthSpec::Sso(_) => {
                 let (scope, agent) = (DialScope::Agent(agent), agent.clone().into());
+                let visitor = visitor.clone().choosing_target(site.lets_client_choose());
                 let rights = policy.of(&visitor.principal, &visitor.attributes);
                 let grant = rights.find_dial_grant(scope, &agent, IpProtocol::Tcp, service);
                 grant.is_ok()

@@ -21,7 +21,7 @@ use mesh_link::observe::problems::{LastReload, Rejection};
 use mesh_link::quic::{Connection, identity};
 use mesh_link::renewal::RenewalHistory;
 use mesh_link::trust::{Trust, TrustChange};
-use mesh_proto::grant::Policy;
+use mesh_proto::grant::{Grant, Policy};
 use mesh_proto::name::{Cluster, NodeName};
 use mesh_proto::principal::Principal;
 use rustls_pki_types::CertificateDer;
@@ -29,7 +29,7 @@ use rustls_pki_types::CertificateDer;
 use self::access_changes::AccessChanges;
 use self::adoption::Adoption;
 pub(crate) use self::adoption::PeerLists;
-use self::default_access::{DefaultAccess, DefaultRight};
+use self::default_access::DefaultAccess;
 
 /// The current config, and the policy and trust that follow from it.
 #[derive(Debug)]
@@ -49,6 +49,8 @@ pub struct ProxySettings {
     /// The last accepted config, also with the keys that wait for a restart. A follower combines it with each snapshot.
     pub(crate) written: Live<ProxySpec>,
     policy: Live<Policy>,
+    /// See [`ProxySpec::grants_replacing_default`]. It is computed for each config, because any client can be refused.
+    pub(crate) grants_replacing_default: Live<Vec<Grant>>,
     /// Replaced before `config`, so that the watchers of `config` read the new value.
     deny_digest: Live<Digest>,
     /// Those of the grants and the sites. Also replaced before `config`.
@@ -80,6 +82,7 @@ impl ProxySettings {
             allow_changes: Changes::default(),
             access_changes: AccessChanges::default(),
             policy: Live::new(config.policy()),
+            grants_replacing_default: Live::new(config.grants_replacing_default()),
             deny_digest: Live::new(config.deny.digest()),
             config_digests: Live::new(config.config_digests()),
             access_rules: Live::new(AccessRules::of(&config)),
@@ -130,13 +133,9 @@ impl ProxySettings {
         self.node_metrics
             .set_credentials(&config.common.credentials);
         let running = self.config();
-        let defaults = |spec: &ProxySpec| (spec.dial_needs_grant, spec.read_needs_grant);
-        if running.grants != config.grants || defaults(&running) != defaults(&config) {
+        if running.grants != config.grants || running.dial_needs_grant != config.dial_needs_grant {
             let before = self.policy.replace(config.policy());
-            self.default_access.record(
-                &DefaultRight::all_of(&running, &before),
-                &DefaultRight::all_of(&config, &self.policy()),
-            );
+            self.default_access.record(&before, &self.policy());
         }
         // A snapshot must not undo what an embedding program has set.
         if loaded.is_some() {
@@ -152,6 +151,8 @@ impl ProxySettings {
     /// Replaces only the config, and keeps the added denials. `loaded` is the deny list, if it was read again.
     pub(crate) fn replace_config(&self, loaded: Option<Arc<DenyList>>, config: ProxySpec) {
         self.access_rules.replace(AccessRules::of(&config));
+        self.grants_replacing_default
+            .replace(config.grants_replacing_default());
         self.denials.apply(loaded, |deny| {
             self.deny_digest.replace(deny.digest());
             self.config.replace(ProxySpec { deny, ..config });

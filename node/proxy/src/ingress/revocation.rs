@@ -214,10 +214,12 @@ impl Ingress {
         }
         site.check_client(client.address)
             .map_err(describe_refusal)?;
-        if client.is_preflight && site.open_preflight {
-            return Ok(self.actor(None));
-        }
-        self.identify(settings, site.auth_at(config), client)
+        let actor = if client.is_preflight && site.open_preflight {
+            self.actor(None)
+        } else {
+            self.identify(settings, site.auth_at(config), client)?
+        };
+        Ok(actor.choosing_target(site.lets_client_choose()))
     }
 
     fn identify(

@@ -8,6 +8,7 @@ use mesh_io::live::Live;
 use mesh_io::net::BoxFuture;
 use mesh_io::tasks::Tasks;
 use mesh_io::throttle::Throttle;
+use mesh_proto::actor::Actor;
 use mesh_proto::principal::Principal;
 use mesh_proto::site::SiteTable;
 use parking_lot::Mutex;
@@ -339,7 +340,8 @@ impl ConfigEntry<'_> {
             address: name.first,
             name,
             ports,
-            anonymous: Principal::Ingress(name.to_string()).into(),
+            anonymous: Actor::from(Principal::Ingress(name.to_string()))
+                .choosing_target(self.config.is_gateway()),
             https: Live::new(Weak::new()),
             removed: CancellationToken::new(),
             bandwidth: BandwidthLimit::default(),

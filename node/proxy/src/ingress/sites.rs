@@ -8,6 +8,7 @@ use mesh_config::{AuthSpec, Backend, SiteScheme};
 use mesh_io::net::Socket;
 use mesh_io::net::rewound::Rewound;
 use mesh_io::tasks::when_woken;
+use mesh_proto::actor::Actor;
 use mesh_proto::refusal::Reason;
 use tokio::io::AsyncWriteExt as _;
 
@@ -40,6 +41,7 @@ struct PassthroughSite {
     /// The server name of the client's handshake.
     host: String,
     backend: Backend,
+    client: Actor,
 }
 
 impl Server {
@@ -146,7 +148,7 @@ impl Server {
         tokio::select! {
             biased;
             _ = ingress.context.settings.access_changes.first_error(check) => {}
-            () = tcp::forward_to(ingress, Some(&site.label), &site.backend, socket, None, &current) => {}
+            () = tcp::forward_to(ingress, Some(&site.label), &site.backend, socket, &site.client, &current) => {}
         }
     }
 
@@ -199,6 +201,10 @@ impl Server {
                         label,
                         host,
                         backend,
+                        client: self
+                            .ingress
+                            .actor(None)
+                            .choosing_target(site.lets_client_choose()),
                     };
                     return Ok(is_admitted.then(|| SiteConnection::Passthrough(socket, site)));
                 }

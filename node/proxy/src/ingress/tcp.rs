@@ -66,7 +66,7 @@ impl ServeConnection for Server {
                         biased;
                         why = self.ingress.revoked(&client, check) => why,
                         why = self.ingress.context.settings.kube_access_expired(end) => why,
-                        () = forward_to(&self.ingress, None, &backend, socket, identity, &current) => return,
+                        () = forward_to(&self.ingress, None, &backend, socket, identity.unwrap_or(&self.ingress.anonymous), &current) => return,
                     }
                 };
                 tracing::warn!(target: LOG_TARGET, listen = %self.ingress.name, ?peer, why, "ended a connection of a user");
@@ -148,7 +148,7 @@ pub(super) async fn forward_to(
     site: Option<&str>,
     backend: &Backend,
     mut socket: Box<dyn Socket>,
-    identity: Option<&Actor>,
+    actor: &Actor,
     current: &CurrentStream,
 ) {
     let (context, peer) = (&ingress.context, socket.peer_addr());
@@ -167,20 +167,18 @@ pub(super) async fn forward_to(
             return;
         }
     };
-    let (actor, client) = (
-        identity.unwrap_or(&ingress.anonymous),
-        peer.map(|peer| peer.ip().to_canonical()),
-    );
+    let client = peer.map(|peer| peer.ip().to_canonical());
+    let is_anonymous = actor.principal == ingress.anonymous.principal;
     let started = Instant::now();
     let count = |refused: Option<Reason>| {
         let metrics = &context.env.metrics;
         ingress.count(site.map_or("tcp", |_| "sites"), site, refused);
         if let Some(site) = site {
             let status = refused.map_or(200, Reason::http_status);
-            let outcome = Outcome::of(status, refused, true, identity.is_none());
+            let outcome = Outcome::of(status, refused, true, is_anonymous);
             metrics.site_request(site, status, outcome, started.elapsed());
         } else {
-            ingress.record_outcome(refused, identity.is_none(), started.elapsed());
+            ingress.record_outcome(refused, is_anonymous, started.elapsed());
         }
     };
     let application = backend.application(site, ingress.context.router.cluster());

@@ -66,6 +66,8 @@ struct RowHead<'a> {
     /// `None` if the client chooses any agent or cluster.
     agents: Option<&'a AgentSelector>,
     targets: OfferedTargets<'a>,
+    /// Whether anonymous clients need no grant here.
+    has_default: bool,
 }
 
 impl RowHead<'_> {
@@ -89,7 +91,7 @@ struct Listing<'a> {
     proxy: &'a ProxyReporter,
     config: &'a ProxySpec,
     policy: &'a Policy,
-    /// The rights without a grant, in the form of one.
+    /// The default of ingresses, in the form of a grant.
     defaults: &'a Grant,
     filter: &'a AccessFilter,
     rows: BTreeMap<AccessPath, Vec<AccessRule>>,
@@ -106,11 +108,9 @@ impl ProxyReporter {
     pub(super) async fn access_part(&self, filter: &AccessFilter) -> AccessPart {
         let config = self.settings.config();
         let catalog = Catalog::new(self, &config);
-        let kinds = catalog.policy.unrestricted_kinds().into_iter();
-        // A person has no default rights, but visits a site with those of its ingress.
-        let kinds = kinds.filter(|kind| *kind == "ingress" || filter.has_defaults(&catalog.policy));
+        let ingresses = "ingress:*".parse().ok();
         let defaults = Grant {
-            who: Vec::from_iter(kinds.filter_map(|kind| format!("{kind}:*").parse().ok())),
+            who: ingresses.into_iter().collect(),
             may: [Permission::Dial].into(),
             agents: None,
             targets: None,
@@ -142,7 +142,7 @@ impl ProxyReporter {
 }
 
 impl Listing<'_> {
-    /// Adds what the grants and the defaults permit to these clients of an entrance.
+    /// Adds what the grants and the default permit to these clients of an entrance.
     fn add_grants(
         &mut self,
         head: RowHead<'_>,
@@ -175,7 +175,8 @@ impl Listing<'_> {
         };
         let grants = policy.dial_grants_for(principals, offered).into_iter();
         let grants = grants.map(|(position, grant)| (Some(position), grant));
-        for (position, grant) in grants.chain([(None, self.defaults)]) {
+        let default = head.has_default.then_some((None, self.defaults));
+        for (position, grant) in grants.chain(default) {
             for who in grant.who.iter().filter(|who| clients.may_match(who)) {
                 // Grants give another cluster only the agents of this one.
                 let offered = match (who.kind(), offered) {

@@ -55,7 +55,7 @@ impl ProxyReporter {
     pub async fn explain(&self, query: ExplainQuery, caller: &Caller) -> DetailedExplanation {
         let mut steps = Steps::default();
         let subject = query.subject();
-        let mut actor = query.actor.clone().unwrap_or_else(|| self.default_actor());
+        let mut actor = self.explained_actor(query.actor.clone());
         self.explain_phase(&mut steps);
         let mut served = None;
         let mut site_backend = None;
@@ -184,11 +184,19 @@ impl ProxyReporter {
         }
     }
 
-    /// The default principal: that of the first ingress.
-    pub(super) fn default_actor(&self) -> Actor {
-        let ingresses = self.ingress_addrs.now();
-        let ingress = ingresses.first();
-        Principal::Ingress(ingress.map_or_else(|| "admin".to_owned(), ToString::to_string)).into()
+    /// Returns the client that a query is about: the `named` one, or else one of the first ingress.
+    pub(super) fn explained_actor(&self, named: Option<Actor>) -> Actor {
+        let addresses = self.ingress_addrs.now();
+        let actor = named.unwrap_or_else(|| {
+            let first = addresses.first();
+            Principal::Ingress(first.map_or_else(|| "admin".to_owned(), ToString::to_string)).into()
+        });
+        let config = self.settings.config();
+        let mut ingresses = addresses.iter().zip(&config.ingresses);
+        let is_at_gateway = ingresses.any(|(address, ingress)| {
+            ingress.is_gateway() && address.to_string() == actor.principal.name()
+        });
+        actor.choosing_target(is_at_gateway)
     }
 
     fn explain_phase(&self, steps: &mut Steps) {

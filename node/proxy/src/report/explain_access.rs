@@ -50,7 +50,7 @@ impl TryFrom<&AccessRequest> for AccessQuery {
 impl ProxyReporter {
     /// Decides on a dial as the router does, without making it.
     pub fn explain_access(&self, query: AccessQuery) -> AccessDecision {
-        let actor = query.actor.unwrap_or_else(|| self.default_actor());
+        let actor = self.explained_actor(query.actor);
         let trace = self.router.traces.begin();
         let target = query.target.target.clone();
         let mut request = DialRequest::of_actor(
@@ -103,10 +103,9 @@ impl ProxyReporter {
             }
         };
         let why = match rule {
-            AllowedBy::Default => format!(
-                "by default, because no grant of \"dial\" names {} principals",
-                principal.kind()
-            ),
+            AllowedBy::Default => {
+                "by default if a site or port leads there, because no grant of \"dial\" names an ingress".to_owned()
+            }
             AllowedBy::Trust => "if the `allow` of its [[trust]] covers the target".to_owned(),
             AllowedBy::Renewal => "because renewals need no grant".to_owned(),
             AllowedBy::Grant(policy, position) => {

@@ -117,6 +117,7 @@ impl ProxyReporter {
             Some(sso) => self.explain_login(steps, sso, &actor, anonymous)?,
             None => actor.clone(),
         };
+        let dialer = dialer.choosing_target(site.lets_client_choose());
         let served = ServedSite {
             site,
             upstream_ca: ingress.kind_keys.upstream_ca,

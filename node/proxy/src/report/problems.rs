@@ -62,7 +62,7 @@ impl ProxyReporter {
         let is_superseded = self.membership.start().is_superseded();
         problems.extend(self.superseded());
         problems.extend(self.snapshots.problems());
-        problems.extend(self.settings.default_access.problems());
+        problems.extend(self.settings.default_access.problem());
         problems.extend(self.settings.denials.problem());
         problems.extend(self.settings.last_reload.problems());
         problems.extend(self.comparison.deny_problem());

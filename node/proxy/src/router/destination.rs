@@ -13,12 +13,16 @@
 
 use std::sync::Arc;
 
-use mesh_proto::grant::{DialScope, Policy};
+use mesh_proto::diagnosis::Diagnosis;
+use mesh_proto::grant::{DialScope, MissingGrant, Policy};
 use mesh_proto::name::{AgentName, AgentRef, Cluster, NodeName};
 use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
 
 use super::{DialRequest, Refusal, Router};
+
+/// The most grants for other sites and ports that a refusal suggests.
+const SUGGESTED_GRANTS_MAX: usize = 3;
 
 /// The destination of a dial.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -34,7 +38,7 @@ pub(crate) enum Destination {
 /// The rule that allows a dial.
 #[derive(Debug)]
 pub(crate) enum AllowedBy {
-    /// The default of the principal's kind.
+    /// The default of ingresses.
     Default,
     /// The grant at this index of the policy.
     Grant(Arc<Policy>, usize),
@@ -157,8 +161,27 @@ impl Router {
         let grant = policy
             .of(&request.principal, &request.attributes)
             .find_dial_grant(scope, &request.agent, request.protocol, &request.target)
-            .map_err(|missing| Refusal::new(Reason::NotAllowed, missing.diagnosis()))?;
+            .map_err(|missing| {
+                let ends_default = policy.has_default_dial() && request.attributes.chooses_target();
+                Refusal::new(Reason::NotAllowed, self.diagnose(&missing, ends_default))
+            })?;
         let rule = grant.map_or(AllowedBy::Default, |grant| AllowedBy::Grant(policy, grant));
         Ok((destination, rule))
+    }
+
+    /// If the missing grant `ends_default`, it would close the other sites and ports, so their grants are suggested too.
+    fn diagnose(&self, missing: &MissingGrant, ends_default: bool) -> Diagnosis {
+        if !ends_default {
+            return missing.diagnosis();
+        }
+        let others = self.settings.grants_replacing_default.now();
+        if others.len() <= SUGGESTED_GRANTS_MAX {
+            return missing.diagnosis_with(&others);
+        }
+        let mut diagnosis = missing.diagnosis();
+        diagnosis.add_clause(
+            "the other sites and ports then need grants too, which `mesh config check` prints",
+        );
+        diagnosis
     }
 }

@@ -7,9 +7,9 @@ use std::time::Duration;
 use certs::Kind;
 
 use super::Fleet;
-use crate::Result;
 use crate::binary::{self, Process};
 use crate::netns::Namespace;
+use crate::{Result, access};
 
 /// A node also reloads files that were written less than 20 ms before its start.
 const FILE_AGE: Duration = Duration::from_millis(30);
@@ -116,7 +116,7 @@ impl<'a> NodeBuilder<'a> {
         self
     }
 
-    /// Returns the text of the config.
+    /// Returns the text of the config. A proxy admits everyone, [unless the test decides](access::unless_decided).
     #[must_use]
     pub fn config(&self) -> String {
         let Self {
@@ -136,6 +136,9 @@ impl<'a> NodeBuilder<'a> {
             )
         };
         config.extend(self.tables.iter().map(|(_, text)| text.as_str()));
+        if *kind == Kind::Proxy {
+            config += access::unless_decided(&config);
+        }
         config
     }
 

@@ -203,6 +203,7 @@ impl World {
             let mut config = ProxyConfig::new(credentials, "sim".parse()?);
             config.common.quic.listen = (Ipv4Addr::UNSPECIFIED, QUIC_PORT).into();
             config.common.quic.mtu_max = MTU;
+            config.grants = vec![crate::access::everyone()?];
             config.state_dir = Some(self.dir.path().join(&name));
             let host = self.net.add_host(&name);
             let address = SocketAddr::new(self.net.ip(host), QUIC_PORT).to_string();

@@ -26,6 +26,7 @@ use crate::terminal::program;
 
 const EAB_KEY_FILE: &str = "acme-eab.key";
 
+/// Stays in an access file that has it, because a rollback needs it.
 const READ_NEEDS_GRANT: &str = "[proxy]
 read_needs_grant = true  # only users with the right \"read\" or \"admin\" see the activity of others
 
@@ -198,9 +199,8 @@ fn add_shared(
 ) -> Result<(), CliError> {
     let user = &args.user;
     let path = host.shared_dir().join(ACCESS_FILE);
-    // An existing cluster keeps its choice. Further proxies get the setting with their copy of the file.
-    let is_restricted = read_if_present(&path)?.is_none_or(|old| old.contains(READ_NEEDS_GRANT));
-    let settings = if is_restricted { READ_NEEDS_GRANT } else { "" };
+    let has_key = read_if_present(&path)?.is_some_and(|old| old.contains(READ_NEEDS_GRANT));
+    let settings = if has_key { READ_NEEDS_GRANT } else { "" };
     let access = format!(
         "# Grants and sets. The proxy refuses every connection that no grant allows.\n\
          {settings}[[grant]]\nwho = [\"user:{user}\"]\nmay = [\"dial\", \"admin\"]\n"

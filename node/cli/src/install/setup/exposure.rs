@@ -9,7 +9,7 @@ use mesh_config::{
     AgentSelector, Backend, Entrance, IngressSpec, ProxySpec, RoleSpec, Settings, Site, Via,
 };
 use mesh_link::observe::problems::listed;
-use mesh_proto::actor::UserAttributes;
+use mesh_proto::actor::Actor;
 use mesh_proto::grant::Policy;
 use mesh_proto::name::Cluster;
 use mesh_proto::principal::Principal;
@@ -218,7 +218,8 @@ fn leads_to(
         return false;
     };
     let client = Principal::Ingress(gateway.ingress.range().to_string());
-    let permissions = policy.of(&client, UserAttributes::NONE);
+    let client = Actor::from(client).choosing_target(true);
+    let permissions = policy.of(&client.principal, &client.attributes);
     protected.backends.iter().any(|backend| {
         agents.is_none_or(|it| selects(it, backend, &spec.common.cluster))
             && backend.choice().selectors().any(|agents| {

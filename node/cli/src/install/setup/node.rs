@@ -21,7 +21,7 @@ use super::site::PLACEHOLDER;
 use super::stand_ins::StandIns;
 use super::templates::quoted;
 use super::{HostArgs, checksum, sources, temporary};
-use crate::operate::checks::{ANY_LABEL, Finding};
+use crate::operate::checks::ANY_LABEL;
 use crate::process::runtime::block_on;
 use crate::terminal::error::{CliError, failed, usage};
 
@@ -128,18 +128,20 @@ impl Proxy {
     }
 
     /// Returns a grant for the ingresses that may not reach a site's destination yet, or an empty text. A grant for the
-    /// others would end the default rights of all ingresses.
+    /// others would end the default of all ingresses.
     pub(super) fn ingress_grant(&self, agent: &str, target: &str) -> String {
+        let is_chosen = agent.contains(PLACEHOLDER) || target.contains(PLACEHOLDER);
         let [agents, targets] = [agent, target].map(|it| it.replace(PLACEHOLDER, "*"));
         let [agent, target] = [&agents, &targets].map(|it| it.replace('*', ANY_LABEL));
         let example = agent
             .parse::<AgentRef>()
             .ok()
             .zip(target.parse::<Target>().ok());
-        let policy = self.spec.policy();
+        // The default does not cover a site with `{}`.
+        let policy = self.spec.policy().with_default_dial(!is_chosen);
         let is_refused = |ingress: &Principal| match &example {
             Some((agent, target)) => policy.may_dial(ingress, agent, target).is_err(),
-            None => self.needs_grant("ingress"),
+            None => !policy.has_default_dial(),
         };
         let ingresses = self
             .ingresses()
@@ -154,11 +156,6 @@ impl Proxy {
             quoted(&agents),
             quoted(&targets)
         )
-    }
-
-    /// Whether principals of this kind can dial only with a grant. If not, a first grant would lock the others out.
-    pub(super) fn needs_grant(&self, kind: &str) -> bool {
-        !self.spec.policy().unrestricted_kinds().contains(&kind)
     }
 }
 
@@ -317,21 +314,7 @@ pub(super) fn stage(plan: &mut Plan, file: &Path, text: &str) -> Result<Resolved
     let Ok(installed) = plan.stand_ins.load(&plan.config) else {
         return Ok(staged);
     };
-    let [before, after] = [&installed, &staged].map(unrestricted_kinds);
-    if let Some(kind) = after.iter().find(|kind| !before.contains(kind)) {
-        return Err(failed(format!(
-            "{} has the last grant of \"dial\" for the kind {kind}, without which every {kind} could reach every \
-             target, so nothing was changed: set proxy.dial_needs_grant = true first",
-            file.display()
-        )));
-    }
-    for kind in before.iter().filter(|kind| !after.contains(kind)) {
-        plan.warnings.push(Finding::warning(
-            "grant",
-            format!("this is the first grant of \"dial\" for the kind {kind}, so it locks out each other {kind}"),
-            "give them grants of their own",
-        ));
-    }
+    check_default(file, &installed, &staged)?;
     plan.effects = ReloadPlan::new(installed.settings, staged.settings.clone()).to_string();
     Ok(staged)
 }
@@ -385,11 +368,34 @@ pub(super) fn grant(who: &str, agents: &[impl AsRef<str>], targets: &[impl AsRef
     text
 }
 
-fn unrestricted_kinds(loaded: &Resolved) -> Vec<&'static str> {
-    match loaded.settings.0.clone().into_role() {
-        RoleSpec::Proxy(spec) => spec.policy().unrestricted_kinds(),
-        RoleSpec::Agent(_) => Vec::new(),
+/// Refuses a change that opens sites and ports by removing the last grant for an ingress, or closes them by adding the
+/// first.
+fn check_default(file: &Path, installed: &Resolved, staged: &Resolved) -> Result<(), CliError> {
+    let roles = [installed, staged].map(|loaded| loaded.settings.0.clone().into_role());
+    let [RoleSpec::Proxy(old), RoleSpec::Proxy(new)] = roles else {
+        return Ok(());
+    };
+    let file = file.display();
+    let had_default = old.policy().has_default_dial();
+    let has_default = new.policy().has_default_dial();
+    if has_default && !had_default {
+        return Err(failed(format!(
+            "{file} has the last grant of \"dial\" for an ingress, without which every site and port would admit \
+             its visitors, so nothing was changed: set proxy.dial_needs_grant = true first"
+        )));
     }
+    let needed = old.grants_replacing_default();
+    if had_default && !has_default && !needed.is_empty() {
+        let grants: String = needed
+            .iter()
+            .map(|grant| format!(" [[grant]] {grant}"))
+            .collect();
+        return Err(failed(format!(
+            "{file} would have the first grant of \"dial\" for an ingress, which closes the other sites and ports, so \
+             nothing was changed: first add to the config of every proxy:{grants}"
+        )));
+    }
+    Ok(())
 }
 
 fn resolves_to(address: &str, ip: IpAddr) -> bool {

@@ -260,11 +260,9 @@ impl Passwords {
         auth.insert("tokens_file", self.file_name().into());
         auth.fmt();
         site.insert("auth", toml_edit::value(auth));
-        if proxy.needs_grant("token") {
-            let [agents, targets] = [&agent, &target].map(|it| it.replace(PLACEHOLDER, "*"));
-            let grant = grant(&self.principal("*"), &[agents], &[targets]);
-            *config = document(&proxy.file, &format!("{config}\n{grant}"))?;
-        }
+        let [agents, targets] = [&agent, &target].map(|it| it.replace(PLACEHOLDER, "*"));
+        let grant = grant(&self.principal("*"), &[agents], &[targets]);
+        *config = document(&proxy.file, &format!("{config}\n{grant}"))?;
         Ok((agent, target))
     }
 

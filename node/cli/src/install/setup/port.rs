@@ -99,7 +99,7 @@ pub(super) fn run(args: &PortArgs) -> Result<(), CliError> {
         quoted(agent),
         quoted(&target)
     );
-    if proxy.needs_grant("ingress") {
+    if !proxy.spec.policy().has_default_dial() {
         text += &format!("\n{}", grant(&principal, &[agent], &[&target]));
         if let Some(former) = ipv4_principal(&proxy.file, &principal) {
             text += &format!("\n{}", grant(&former, &[agent], &[&target]));

@@ -103,10 +103,11 @@ impl Unpacking<'_> {
         )
     }
 
-    /// An included file overrides the main config, so it must not switch a needed key off.
+    /// An included file overrides the main config, so it must not switch a needed key off. `read_needs_grant` cannot be
+    /// off in a proxy's own files.
     fn stricter(&self, text: &str) -> String {
         let mut text = text.to_owned();
-        for key in self.needed_keys() {
+        for key in self.needed_keys().into_iter().chain(["read_needs_grant"]) {
             if text.contains(key)
                 && let Ok(mut config) = text.parse::<DocumentMut>()
                 && config.get("proxy").and_then(|it| it.get(key)?.as_bool()) == Some(false)

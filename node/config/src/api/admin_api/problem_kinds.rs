@@ -93,9 +93,8 @@ kinds! {
     StandbyInUse = "standby_in_use", Proxy;
     /// For 5 s, a site or port has had no healthy [standby](http.md#standby-agents).
     StandbyMissing = "standby_missing", Proxy;
-    /// A reload [removed the last restriction](../operate/running.md#remove-access-safely) on users, tokens or
-    /// ingresses, or removed `proxy.read_needs_grant`. Restoring the setting, a new `dial` grant for them,
-    /// `proxy.dial_needs_grant` or a restart clears it.
+    /// A reload removed the last grant for an ingress, or `proxy.dial_needs_grant`, so visitors
+    /// [need no grant](../guides/access.md#how-access-is-decided) again. Restoring either, or a restart, clears it.
     DefaultAccess = "default_access", Proxy;
     /// A newer process with this proxy's name has replaced it.
     Superseded = "superseded", Proxy;

@@ -1,71 +1,35 @@
-//! Reports that a reload has given principals a default right back: to dial everything, or to see all activity.
+//! Reports that a reload has opened the sites and ports to visitors without a grant again.
 
-use mesh_config::ProxySpec;
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use mesh_config::api::admin_api::{KnownKind, Problem};
 use mesh_proto::grant::Policy;
-use parking_lot::Mutex;
 
-/// A right that needs no grant.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum DefaultRight {
-    /// That of a kind of principal.
-    Dial(&'static str),
-    /// That of users.
-    Read,
-}
+const WHAT: &str = "the last grant of \"dial\" for an ingress was removed, or proxy.dial_needs_grant was, \
+    so every site and port with a fixed target now admits its visitors";
 
-impl DefaultRight {
-    /// Returns the default rights of a config, which has this policy.
-    pub(crate) fn all_of(config: &ProxySpec, policy: &Policy) -> Vec<Self> {
-        let dials = policy.unrestricted_kinds().into_iter().map(Self::Dial);
-        dials
-            .chain((!config.read_needs_grant).then_some(Self::Read))
-            .collect()
-    }
+const REMEDY: &str = "to deny that, set proxy.dial_needs_grant = true; if it is intended, add a grant of \"dial\" \
+    for these ingresses";
 
-    fn kind(self) -> &'static str {
-        match self {
-            Self::Dial(kind) => kind,
-            Self::Read => "user",
-        }
-    }
-
-    fn problem(self) -> Problem {
-        let (what, remedy) = match self {
-            Self::Dial(kind) => (
-                format!(
-                    "the last grant of \"dial\" for {kind}:* was removed, or proxy.dial_needs_grant was, so every {kind} may now dial every agent"
-                ),
-                format!(
-                    "to deny that, set proxy.dial_needs_grant = true; if it is intended, add a grant with who = [\"{kind}:*\"] and may = [\"dial\"]"
-                ),
-            ),
-            Self::Read => (
-                "proxy.read_needs_grant was removed, so every user may now see the activity of all others".into(),
-                "set proxy.read_needs_grant = true; if the change is intended, also add a grant with who = [\"user:*\"] and may = [\"read\"]".into(),
-            ),
-        };
-        Problem::new(KnownKind::DefaultAccess, what, remedy)
-    }
-}
-
-/// The default rights that were withheld at some time since the start of the proxy, and no longer are.
+/// Whether the default was withheld at some time since the start of the proxy, and no longer is.
 #[derive(Debug, Default)]
-pub(crate) struct DefaultAccess(Mutex<Vec<DefaultRight>>);
+pub(crate) struct DefaultAccess(AtomicBool);
 
 impl DefaultAccess {
     /// Records a change of the policy.
-    pub(crate) fn record(&self, before: &[DefaultRight], after: &[DefaultRight]) {
-        self.0.lock().retain(|right| after.contains(right));
-        for right in after.iter().filter(|right| !before.contains(right)) {
-            self.0.lock().push(*right);
-            let (Problem { what, remedy, .. }, kind) = (right.problem(), right.kind());
-            tracing::warn!(target: "node::app", "{what}; {remedy}");
-            tracing::info!(target: "audit", who = "reload", action = KnownKind::DefaultAccess.as_str(), kind, "{what}");
+    pub(crate) fn record(&self, before: &Policy, after: &Policy) {
+        if before.has_default_dial() == after.has_default_dial() {
+            return;
+        }
+        self.0.store(after.has_default_dial(), Ordering::Relaxed);
+        if after.has_default_dial() {
+            tracing::warn!(target: "node::app", "{WHAT}; {REMEDY}");
+            tracing::info!(target: "audit", who = "reload", action = KnownKind::DefaultAccess.as_str(), kind = "ingress", "{WHAT}");
         }
     }
 
-    pub(crate) fn problems(&self) -> Vec<Problem> {
-        self.0.lock().iter().map(|right| right.problem()).collect()
+    pub(crate) fn problem(&self) -> Option<Problem> {
+        let has_returned = self.0.load(Ordering::Relaxed);
+        has_returned.then(|| Problem::new(KnownKind::DefaultAccess, WHAT.into(), REMEDY.into()))
     }
 }

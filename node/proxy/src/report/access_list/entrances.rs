@@ -87,6 +87,7 @@ impl Listing<'_> {
             via,
             agents: None,
             targets: OfferedTargets::Any,
+            has_default: self.policy.has_default_dial() && !entrance.lets_client_choose(),
         };
         let offers = entrance.via.offers(self.config.clusters(), host);
         for credential in entrance.credentials().unwrap_or_default() {
@@ -131,6 +132,7 @@ impl Listing<'_> {
             via: "certificate",
             agents: None,
             targets: OfferedTargets::Any,
+            has_default: false,
         };
         let (settings, filter) = (&self.proxy.settings, self.filter);
         let own = &settings.cluster;

@@ -3,7 +3,7 @@
 use mesh_config::api::admin_api::AccessListQuery;
 use mesh_config::api::sso::{JOB_PREFIX, PERSON_PREFIX};
 use mesh_proto::actor::{Actor, GROUP_PREFIX, UserAttributes};
-use mesh_proto::grant::{Permission, Policy, PrincipalPattern, glob_intersection};
+use mesh_proto::grant::{PrincipalPattern, glob_intersection};
 use mesh_proto::name::AgentRef;
 use mesh_proto::principal::Principal;
 
@@ -49,14 +49,6 @@ impl AccessFilter {
 
     pub(super) fn is_pattern_of_users(&self) -> bool {
         matches!(&self.who, Who::Pattern(pattern) if pattern.kind() == "user")
-    }
-
-    pub(super) fn has_defaults(&self, policy: &Policy) -> bool {
-        self.actor().is_none_or(|it| {
-            policy
-                .of(&it.principal, &it.attributes)
-                .is_default(Permission::Dial)
-        })
     }
 
     /// Whether any of these clients can be selected.

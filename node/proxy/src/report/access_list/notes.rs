@@ -93,10 +93,6 @@ impl Listing<'_> {
                 ),
             };
             add(names_groups, "groups", &groups);
-            let sso = format!(
-                "{actor} was checked as a login by single sign-on, which has no default rights"
-            );
-            add(actor.attributes.is_sso(), "sso", &sso);
             let others = format!(
                 "the person can also use the rows of `anyone`, and may have passwords: try `mesh access 'token:*{name}'`"
             );

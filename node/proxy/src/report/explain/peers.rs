@@ -75,7 +75,7 @@ impl ProxyReporter {
 
     /// Like [`Self::explain_access`], with the findings of the peers.
     pub async fn mesh_access(&self, reader: Reader<'_>, query: AccessQuery) -> MeshAccessDecision {
-        let actor = query.actor.clone().unwrap_or_else(|| self.default_actor());
+        let actor = self.explained_actor(query.actor.clone());
         let decision = self.explain_access(query);
         let request = ExplainRequest {
             agent: decision.agent.clone(),

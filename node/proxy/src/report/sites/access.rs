@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use mesh_config::api::admin_api::{AccessLevel, Protection, SiteAccess};
 use mesh_config::{Closed, Credential, Entrance, Offer, Site, SsoEntry, Via};
 use mesh_io::message::list_first;
+use mesh_proto::actor::Actor;
 
 use super::list::{Catalog, NamedIngress};
 
@@ -92,8 +93,9 @@ impl Exposure<'_> {
         // A redirect needs no grant, and has no offer.
         let has_grant = || {
             let offers = entrance.via.offers(catalog.clusters, None);
-            let is_granted =
-                |offer: &Offer<'_>| offer.is_granted(&catalog.policy, &ingress.anonymous);
+            let visitor = Actor::from(ingress.anonymous.clone());
+            let visitor = visitor.choosing_target(entrance.lets_client_choose());
+            let is_granted = |offer: &Offer<'_>| offer.is_granted(&catalog.policy, &visitor);
             offers.is_empty() || offers.iter().any(is_granted)
         };
         for credential in credentials {

@@ -48,8 +48,6 @@ pub(super) fn first_grant(
                 "group:{first} may reach every target that an agent of this cluster allows. To narrow that, run \
                  `mesh setup user group:{first}` with --agent, --target and --replace.\n"
             );
-            plan.notices
-                .extend(locked_out(spec, &patterns(spec, |_| true)));
             grant = Some(format!(
                 "# People who log in have no rights without a grant. Narrow this one with `agents` and `targets`.\n\
                  [[grant]]\nwho = [\"group:{first}\"]\nmay = [\"dial\"]\nagents = [\"*\"]  # those of this cluster\n"
@@ -64,19 +62,6 @@ fn gives(grant: &Grant, right: Permission) -> bool {
     let is_empty = grant.agents.as_ref().is_some_and(Vec::is_empty)
         || grant.targets.as_ref().is_some_and(Vec::is_empty);
     grant.may.contains(&right) && !(right == Permission::Dial && is_empty)
-}
-
-/// Describes the effect of a first grant of `dial` for users. The proxy knows only the users in `named`.
-fn locked_out(spec: &ProxySpec, named: &BTreeSet<String>) -> Option<String> {
-    if !spec.policy().unrestricted_kinds().contains(&"user") {
-        return None;
-    }
-    let users = Vec::from_iter(named.iter().filter(|it| it.starts_with("user:")));
-    let known = listed(&users).map_or_else(String::new, |users| format!(", such as {users}"));
-    Some(format!(
-        "this is the first grant of \"dial\" for users, so it locks out every user with a join file{known}: give \
-         them a grant, as in who = [\"user:alice\"] with may = [\"dial\"]"
-    ))
 }
 
 /// Returns a warning for each pattern whose rights the new users would inherit.

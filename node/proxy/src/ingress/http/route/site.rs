@@ -125,6 +125,7 @@ impl Lookup<'_> {
             actor = token.principal.into();
             (admission.token, admission.reaches_below) = (Some(token.digest), true);
         }
+        let actor = actor.choosing_target(site.lets_client_choose());
         if is_open_preflight {
             preflight::reduce_request(request.headers_mut());
         }

@@ -278,10 +278,13 @@ impl Login<'_> {
         let mut why = "no ingress serves the site".to_owned();
         for ingress in serving {
             let (client, entry) = (self.access.client_address(), dial_entry(&ingress));
+            let visitor = ingress
+                .actor(None)
+                .choosing_target(site.lets_client_choose());
             let dial = context.router.dial_backend(
                 backend,
                 application,
-                &ingress.anonymous,
+                &visitor,
                 client,
                 entry,
                 EarlyBytes::default(),
