@@ -71,9 +71,9 @@ impl<'a> Published<'a> {
 
         let replacements = self.replacements();
         for grant in replacements.iter().take(WARNINGS_MAX) {
-            let remedy = grant.to_remedy();
             let text = format!(
-                "a grant for this ingress ends the access without a grant to other sites and ports; {remedy}"
+                "the first grant for an ingress closes the other sites and ports; to keep them open, also add to \
+                 the config of every proxy: [[grant]] {grant}"
             );
             check.warn(&first_key, &text);
         }
