@@ -5,7 +5,7 @@
 //! | `agents` | dials of agents: by default, with a grant, in both directions at once |
 //! | `binary` | the binary with grants in its config file |
 //! | `users` | grants for users, tokens and ingresses |
-//! | `reading` | what users see with `proxy.read_needs_grant` |
+//! | `reading` | what users see with and without the right `read` |
 //! | `listing` | `mesh access`, compared with real dials and requests |
 //! | `sets` | named sets in a running proxy, and the explanation of a decision |
 //! | `groups` | groups in users' certificates, and the rights of single sign-on |

@@ -396,7 +396,7 @@ fn denials_have_the_reason_and_the_missing_grant() {
     let none = policy(Vec::new());
     assert_eq!(
         deny(&none, "agent:a1", "db-1.example.com", "service:db"),
-        "agent:a1 may not dial service:db of db-1.example.com: by default, no agent may dial; to allow it, add to the config of every proxy: \
+        "agent:a1 may not dial service:db of db-1.example.com: no grant of \"dial\" names it; to allow it, add to the config of every proxy: \
          [[grant]] who = [\"agent:a1\"], may = [\"dial\"], agents = [\"db-1\"], targets = [\"service:db\"]"
     );
     let some = policy(vec![
@@ -412,7 +412,7 @@ fn denials_have_the_reason_and_the_missing_grant() {
         (
             "user:bob",
             "10.0.0.1:5432",
-            ": the grants for user principals do not include this one; ",
+            ": no grant of \"dial\" names it; ",
         ),
         (
             "user:alice",

@@ -146,19 +146,17 @@ async fn the_groups_of_the_certificate_decide_at_both_proxies() -> Result {
 }
 
 #[tokio::test]
-async fn single_sign_on_has_no_default_rights_at_a_peer() -> Result {
+async fn a_peer_without_grants_refuses_every_user() -> Result {
     let echo = Service::echo().await?;
     let nodes = peers([vec![grant(&["group:ops"], &[], &[])?], Vec::new()]).await?;
     let agent = nodes.agent("a1", 1, &[echo.rule()]).await?;
     let frame = Opening::Open(Open::Dial(claim(&echo.rule())?));
-    assert_eq!(refusal(&nodes, "user:bob,group:ops", &frame).await?, None);
-    let why = refusal(&nodes, "user:bob,group:ops,sso", &frame)
-        .await?
-        .context("not refused")?;
-    ensure!(
-        why.contains("single sign-on gives no default rights"),
-        "{why}"
-    );
+    for user in ["user:bob,group:ops", "user:bob,group:ops,sso"] {
+        let why = refusal(&nodes, user, &frame)
+            .await?
+            .context("not refused")?;
+        ensure!(why.contains("no grant of \"dial\" names it"), "{why}");
+    }
     agent.stop().await;
     nodes.stop().await;
     Ok(())

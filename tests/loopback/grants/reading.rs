@@ -1,4 +1,4 @@
-//! What users see with `proxy.read_needs_grant`.
+//! What users see with and without the right `read`.
 
 use std::fs;
 
@@ -12,11 +12,11 @@ use serde_json::Value;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-const CONFIG: &str = "dial_needs_grant = true\nread_needs_grant = true\n\
-    [[grant]]\nwho = ['user:root']\nmay = ['admin', 'dial']\n\
+const CONFIG: &str = "[[grant]]\nwho = ['user:root']\nmay = ['admin', 'dial']\n\
     [[grant]]\nwho = ['user:auditor']\nmay = ['read']\n\
     [[grant]]\nwho = ['user:alice']\nmay = ['dial']\nagents = ['web-1', 'web-3']\n\
-    [[grant]]\nwho = ['user:guest']\nmay = ['dial', 'tunnel']\ntargets = []\n";
+    [[grant]]\nwho = ['user:guest']\nmay = ['dial']\ntargets = []\n\
+    [[grant]]\nwho = ['user:guest']\nmay = ['tunnel']\n";
 
 /// Runs a command as a user, checks its exit code, and returns all its output.
 fn command(fleet: &Fleet, user: &str, line: &str, code: i32) -> Result<String> {
@@ -155,12 +155,11 @@ async fn users_without_a_grant_see_only_their_streams_and_agents() -> Result {
     assert_eq!(document.matches("A user without it").count(), 12);
 
     let path = fleet.dir().join("proxy-1.toml");
-    let config = fs::read_to_string(&path)?.replace("read_needs_grant = true", "");
+    let config = fs::read_to_string(&path)?.replace("user:auditor", "user:guest");
     fs::write(path, config)?;
     let proxy = fleet.proxies[0].process.as_mut().context("no proxy")?;
-    proxy.wait_for_log("changed: proxy.read_needs_grant")?;
+    proxy.wait_for_log("changed: grant")?;
     assert_eq!(json(&fleet, "guest", "streams")?["open"], 3);
-    fleet.until_status(0, &|status| {
-        status.contains("proxy.read_needs_grant was removed")
-    })
+    assert_eq!(json(&fleet, "auditor", "streams")?["open"], 0);
+    Ok(())
 }

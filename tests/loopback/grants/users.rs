@@ -23,17 +23,20 @@ async fn refusal(
     })
 }
 
-/// Users may dial everything until a grant names a user. Such a grant does not restrict ingresses.
+/// Users, and the clients of an `http` ingress, may dial only what a grant allows.
 #[tokio::test]
 async fn users_are_restricted_by_grants() -> Result {
-    let free = EchoAgents::start(Vec::new(), &["db-1", "web"]).await?;
+    let closed = EchoAgents::start(Vec::new(), &["db-1", "web"]).await?;
     for user in ["alice", "bob"] {
         for agent in ["db-1", "web"] {
-            let refusal = refusal(&free, user, agent, "service:echo").await?;
-            ensure!(refusal.is_none(), "{user} {agent}: {refusal:?}");
+            let refusal = refusal(&closed, user, agent, "service:echo").await?;
+            ensure!(
+                matches!(refusal, Some((Reason::NotAllowed, _))),
+                "{user} {agent}: {refusal:?}"
+            );
         }
     }
-    free.stop().await?;
+    closed.stop().await?;
 
     let grants = vec![grant(&["user:alice"], &["db-*"], &["service:*"])?];
     let mesh = EchoAgents::start_with(&["db-1", "web"], |config| {
@@ -60,10 +63,8 @@ async fn users_are_restricted_by_grants() -> Result {
             ),
         }
     }
-    // No grant names an ingress, so its clients may dial everything. (The echo server does not speak HTTP.)
-    let accepted = mesh.echoes[1].accepted();
-    let answer = http::get(mesh.proxy.ingress(0)?, "/client/web/http/service:echo/").await;
-    ensure!(mesh.echoes[1].accepted() == accepted + 1, "{answer:?}");
+    let answer = http::get(mesh.proxy.ingress(0)?, "/client/web/http/service:echo/").await?;
+    ensure!(answer.status == 403 && mesh.asked(1)? == 0.0, "{answer:?}");
     mesh.stop().await
 }
 

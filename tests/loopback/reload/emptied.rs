@@ -93,19 +93,25 @@ async fn a_grant_without_agents_or_targets_permits_nothing() -> Result {
 async fn a_return_to_the_default_is_reported_unless_dials_need_grants() -> Result {
     let pki = Pki::new("test.example.com")?;
     let (quic, http, admin) = (free_port()?, free_port()?, free_port()?);
-    let plain = format!("{}[admin]\nlisten = '{admin}'\n", proxy(quic, http));
-    let strict = plain.replace("[proxy]", "[proxy]\ndial_needs_grant = true");
+    let sites = free_port()?;
+    let plain = format!(
+        "{}[admin]\nlisten = '{admin}'\n[[ingress]]\nkind = 'sites'\nlisten = '{sites}'\n\
+         [[site]]\nname = 'web.localhost'\nagent = 'a1'\ntarget = '127.0.0.1:80'\n",
+        proxy(quic, http).replace("[proxy]", "[proxy]\ndial_needs_grant = false")
+    );
+    let strict = plain.replace("needs_grant = false", "needs_grant = true");
     let granted = format!("{plain}[[grant]]\nwho = ['ingress:*']\nmay = ['dial']\nagents = []\n");
     let mut node = Reloading::start(&pki, Kind::Proxy, "p1", &granted, &[])?;
     for (sections, status, problems) in [
         (&granted, 403, 0),
         (&plain, 502, 1),
         (&strict, 403, 0),
-        (&plain, 502, 3),
-        (&granted, 403, 2),
+        (&plain, 502, 1),
+        (&granted, 403, 0),
     ] {
         node.configure(sections)?;
-        until_status(http, "/client/a1/http/127.0.0.1:80/", status).await?;
+        until_status(sites, "/", status).await?;
+        until_status(http, "/client/a1/http/127.0.0.1:80/", 403).await?;
         probe::eventually("the problems", || async {
             let text = mesh_harness::http::get(admin, "/api/v1/status")
                 .await?
@@ -115,22 +121,8 @@ async fn a_return_to_the_default_is_reported_unless_dials_need_grants() -> Resul
         })
         .await?;
     }
-    node.process.wait_for_logs("audit: the last grant", 4)?;
-    node.configure(&granted.replace("'ingress:*'", ""))?;
-    node.process
-        .wait_for_log("set proxy.dial_needs_grant = true, or name")?;
-
-    // A program that drops the extensions keeps the key.
-    node.process.signal("TERM")?;
-    node.process.wait()?;
-    node.configure(&strict)?;
-    let loaded = node::config::load(&node::config::Sources {
-        file: Some(node.path("node.toml")),
-        ..Default::default()
-    })?;
-    #[allow(deprecated, reason = "the released entry point is tested")]
-    let _bound = node::app::build(loaded.config).await?;
-    until_status(http, "/client/a1/http/127.0.0.1:80/", 403).await
+    node.process.wait_for_logs("audit: the last grant", 2)?;
+    node.stop()
 }
 
 #[test]

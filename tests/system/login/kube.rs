@@ -88,7 +88,7 @@ fn groups_and_single_sign_on_reach_kubernetes_through_a_grant() -> Result {
         .write_user(fleet.dir(), "off", "user:sso-dan,group:dev,sso")?;
     let status = kube.get("oncall", "/api", &[])?;
     assert!(
-        status["message"].to_string().contains("no default rights"),
+        status["message"].to_string().contains("no grant of"),
         "{status}"
     );
 

@@ -38,9 +38,9 @@ fn a_plan_names_gained_and_lost_rights() {
         assert_eq!(access(&plan(&files, "proxy", old, new)), expected);
     };
     let (bob, eve) = (grant("user:bob", "'a1', 'a2'"), grant("user:eve", "'a1'"));
-    let default = "user:*: dial every target of every agent without a grant";
-    check("", &bob, &[&format!("lost by {default}")]);
-    check(&bob, "", &[&format!("gained by {default}")]);
+    let of_bob = "user:bob: dial every target of a1, a2";
+    check("", &bob, &[&format!("gained by {of_bob}")]);
+    check(&bob, "", &[&format!("lost by {of_bob}")]);
     check(&format!("{bob}{eve}"), &format!("{eve}{bob}"), &[]);
     check(
         &bob,
@@ -61,48 +61,15 @@ fn a_plan_names_gained_and_lost_rights() {
         &set("'bob', 'group:dev'"),
         &["gained by group:dev: membership of @ops"],
     );
-    // Members who log in by single sign-on had no default.
-    let gained = "gained by group:ops: dial every target of a1";
-    check(
-        "",
-        &grant("group:ops", "'a1'"),
-        &[&format!("lost by {default}"), gained],
-    );
     let readers = "[[grant]]\nwho = ['group:ops']\nmay = ['read']\n";
     check("", readers, &["gained by group:ops: the right \"read\""]);
-
-    // So do the users of a pattern, if the proxy publishes the login.
-    let readers = readers.replace("group:ops", "user:*");
-    check("", &readers, &[]);
-    let login = "[[ingress]]\nkind = 'sites'\nlisten = '127.0.0.1:1'\n\
-                 [[site]]\nname = 'a.test'\npath = '/.well-known/mesh'\nagent = 'signer'\ntarget = 'service:sso'\n";
-    let gained = "gained by user:*: the right \"read\"";
-    check(login, &format!("{login}{readers}"), &[gained]);
-}
-
-#[test]
-fn the_right_to_read_matters_only_if_it_needs_a_grant() {
-    let files = Files::new();
-    let strict = "proxy.read_needs_grant = true\n";
-    let reader = "[[grant]]\nwho = ['user:eve']\nmay = ['read']\n";
-    let strict_reader = format!("{strict}{reader}");
-    for (old, new, expected) in [
-        ("", reader, &[][..]),
-        (
-            "",
-            strict,
-            &["lost by user:*: the right \"read\" without a grant"],
-        ),
-        (
-            &strict_reader,
-            strict,
-            &["lost by user:eve: the right \"read\""],
-        ),
-    ] {
-        assert_eq!(access(&plan(&files, "proxy", old, new)), expected);
-    }
-    let digests = |text: &str| files.proxy(&[text.to_owned()]).config.config_digests();
-    assert_ne!(digests(""), digests(strict));
+    check(readers, "", &["lost by group:ops: the right \"read\""]);
+    check("", "proxy.read_needs_grant = true", &[]);
+    check(
+        "",
+        "proxy.dial_needs_grant = true",
+        &["lost by ingress:*: dial the fixed targets of sites and ports without a grant"],
+    );
 }
 
 #[test]
