@@ -354,9 +354,15 @@ fn the_production_config_is_safe_and_can_be_checked_without_its_files() -> Resul
         )?;
     }
     let proxy = std::fs::read_to_string(dir.path().join("proxy.toml"))?;
-    for key in ["dial_needs_grant", "read_needs_grant", "end_revoked"] {
-        ensure!(proxy.contains(&format!("\n{key} = true")), "{proxy}");
+    let (explained, _) = run("config init proxy", 0)?;
+    for text in [proxy, explained] {
+        ensure!(text.contains("\ndial_needs_grant = true"), "{text}");
+        ensure!(text.contains("\nwho = [\"group:admins\"]"), "{text}");
+        ensure!(!text.contains("\n[[ingress]]"), "{text}");
     }
+    // An empty list would shut out the services of an included file.
+    let agent = std::fs::read_to_string(dir.path().join("agent.toml"))?;
+    ensure!(!agent.contains("allow"), "{agent}");
     Ok(())
 }
 

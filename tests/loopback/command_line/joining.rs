@@ -300,6 +300,7 @@ fn config_init_writes_valid_configs() -> Result {
     ];
     exits(fleet.dir(), &init, 0)?;
     ensure!(mode(fleet.dir().join("etc/far.key"))? == 0o600);
+    ensure!(fs::read(fleet.dir().join("etc/denied.txt"))?.is_empty());
     let (good, warnings) = exits(
         fleet.dir(),
         &["config", "check", "--config", "etc/agent.toml"],

@@ -1,7 +1,7 @@
 //! `mesh config`: create, check, show or recover a configuration.
 
 mod init;
-mod production;
+mod template;
 
 use std::path::PathBuf;
 

@@ -1,4 +1,4 @@
-# The main file has the safe settings of `mesh config init --production`, and includes those of the inventory.
+# The main file has the settings of `mesh config init`, and includes those of the inventory.
 - name: Generate the main config
   ansible.builtin.command:
     argv: [mesh, config, init, "{{ mesh_role }}", --production, --name, "{{ mesh_name }}", --include, "{{ mesh_settings_file | basename }}"]
