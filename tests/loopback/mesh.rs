@@ -1,5 +1,6 @@
 //! Several real proxies, and the commands that inspect them.
 
+mod admin_clients;
 mod agents;
 mod explain;
 mod sites;

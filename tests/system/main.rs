@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
 
+mod admin_accounts;
 mod agents;
 mod api_document;
 mod clusters;

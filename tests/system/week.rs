@@ -23,7 +23,6 @@ use serde_json::Value;
 const STEPS: usize = 16;
 const CLUSTER: &str = "example.com";
 const TARGETS: [&str; 2] = ["127.0.0.1:8000", "127.0.0.2:8000"];
-const ADMIN: &str = "--admin http://127.0.0.1:7480";
 
 /// The address of the source after it has moved.
 const SECOND_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(10, 77, 0, 9)), 7443);
@@ -268,7 +267,7 @@ impl Driver for Hosts<'_> {
                     .clone()
             }
         };
-        self.revoke(proxy, &format!("certs deny {entry} {ADMIN}"))
+        self.revoke(proxy, &format!("certs deny {entry}"))
     }
 
     async fn recover(&mut self, from: Option<usize>) -> Result {
@@ -385,10 +384,7 @@ impl Driver for Hosts<'_> {
     }
 
     async fn status(&self, proxy: usize) -> Result<Value> {
-        let finished = self.mesh(
-            proxy,
-            &format!("status --check --scope mesh --json {ADMIN}"),
-        )?;
+        let finished = self.mesh(proxy, "status --check --scope mesh --json")?;
         let status: Value = serde_json::from_slice(&finished.stdout).context(finished.stderr)?;
         let is_ok = status["problems"][0].is_null() && status["coverage"]["complete"] == true;
         ensure!(

@@ -99,9 +99,9 @@ class Targets(fleet.Case):
 
 
 class Operation(fleet.Case):
-    def start_with_admin(self):
+    def start_with_admin(self, auth=""):
         self.admin, self.metrics = (f"127.0.0.1:{free_port()}" for _ in range(2))
-        return self.start_agent(f'[admin]\nlisten = "{self.admin}"\n[metrics]\nlisten = "{self.metrics}"')
+        return self.start_agent(f'[admin]\nlisten = "{self.admin}"\n{auth}\n[metrics]\nlisten = "{self.metrics}"')
 
     def test_changed_file_is_reloaded(self):
         first, second = self.serve(), self.serve()
@@ -133,17 +133,23 @@ class Operation(fleet.Case):
         status = json.loads(self.mesh("status", "--json", f"--admin=http://{self.admin}").out)
         self.assertEqual((status["name"], status["state"], status["problems"]), (self.name, "connected", []))
 
+    def test_changes_need_a_token(self):
+        self.start_with_admin()
+        refused = self.mesh("drain", f"--admin=http://{self.admin}", status=1)
+        self.assertIn("admin.auth", refused.err)
+
     def test_commands_for_the_admin_listener(self):
-        agent = self.start_with_admin()
-        admin = f"--admin=http://{self.admin}"
-        self.assertIn("debug", self.mesh("log-level", "debug", admin).out)
-        self.mesh("debug", "bundle", "--output", "débogage 1.tar.gz", admin)
+        (self.dir / "tokens.txt").write_text("operator:0123456789abcdef0123\n")
+        agent = self.start_with_admin('auth = { tokens_file = "tokens.txt" }')
+        admin = (f"--admin=http://{self.admin}", "--token-file=tokens.txt")
+        self.assertIn("debug", self.mesh("log-level", "debug", *admin).out)
+        self.mesh("debug", "bundle", "--output", "débogage 1.tar.gz", *admin)
         with tarfile.open(self.dir / "débogage 1.tar.gz") as archive:
             self.assertNotIn("\\", "".join(archive.getnames()))
             contents = b"".join(archive.extractfile(entry).read() for entry in archive if entry.isfile())
         self.assertIn(b"mesh_agent_connected_proxies", contents)
         self.assertNotIn(b"PRIVATE KEY", contents)
-        self.mesh("drain", "--wait", admin)
+        self.mesh("drain", "--wait", *admin)
         agent.assert_exits()
 
     def test_ctrl_c_drains(self):

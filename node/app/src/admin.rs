@@ -5,6 +5,7 @@ mod acme;
 mod agents;
 mod api;
 mod bundle;
+mod clients;
 mod deny;
 mod drain;
 mod error;
@@ -24,19 +25,17 @@ mod whole_mesh;
 use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
+use axum::Router;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodFilter, get, on};
-use axum::{Extension, Router};
 use mesh_config::{AdminListen, CommonSpec};
 use mesh_io::http::serve;
 pub(crate) use mesh_io::http::serve::CLOSE_GRACE;
-use mesh_io::net::{Listener, Network as _, Socket, SystemNetwork};
 use mesh_io::tasks::Tasks;
 use mesh_os::host::ADVICE;
-use mesh_proxy::{Caller, Closure, Phase, Start};
+use mesh_proxy::{Closure, Phase, Start};
 use prometheus::Registry;
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
@@ -44,18 +43,16 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::api::routes as api;
+use self::clients::{AdminPort, AdminSocket};
 #[allow(deprecated)]
 pub use self::drain::DrainAsk;
 pub use self::drain::{DrainControl, DrainStateError};
 pub(crate) use self::guard::AdminAuth;
-use self::guard::Guard;
+use self::guard::{Guard, protect_socket};
 pub(crate) use self::page::routes as page;
 pub(crate) use self::state::{ApiState, Node};
 
 const LOG_TARGET: &str = "node::admin";
-
-/// The pause after a listener could not accept, for example for lack of descriptors.
-const ACCEPT_PAUSE: Duration = Duration::from_secs(1);
 
 /// An error that prevents a listener from starting.
 #[derive(Debug, thiserror::Error)]
@@ -167,34 +164,13 @@ impl Readiness {
 pub(crate) struct Listeners {
     metrics: Option<(TcpListener, SocketAddr)>,
     admin: Option<AdminListener>,
+    default_socket: Option<AdminSocket>,
 }
 
 #[derive(Debug)]
 enum AdminListener {
-    Tcp(TcpListener, SocketAddr, Guard),
-    Unix(UnixListener),
-}
-
-/// A Unix socket that only its owner may connect to, because every client is an operator. Dropping it removes its file.
-#[derive(Debug)]
-struct UnixListener(Box<dyn Listener>);
-
-impl axum::serve::Listener for UnixListener {
-    type Io = Box<dyn Socket>;
-    type Addr = ();
-
-    async fn accept(&mut self) -> (Self::Io, ()) {
-        loop {
-            if let Ok(socket) = self.0.accept().await {
-                return (socket, ());
-            }
-            tokio::time::sleep(ACCEPT_PAUSE).await;
-        }
-    }
-
-    fn local_addr(&self) -> io::Result<()> {
-        Ok(())
-    }
+    Tcp(AdminPort, Guard),
+    Unix(AdminSocket),
 }
 
 /// Binds the configured listeners on `runtime`.
@@ -207,14 +183,23 @@ pub(crate) async fn bind(config: &CommonSpec, runtime: &Handle) -> Result<Listen
     let admin = match &config.admin {
         Some(admin) => Some(match &admin.listen {
             AdminListen::Tcp(address) => {
-                let (listener, address) = bind_tcp(*address, "admin.listen")?;
-                AdminListener::Tcp(listener, address, Guard::new(address, admin.auth.clone()))
+                let port = AdminPort::bind(*address).map_err(|error| AdminError::Bind {
+                    address: *address,
+                    key: "admin.listen",
+                    error,
+                })?;
+                let guard = Guard::new(port.address, admin.auth.clone());
+                AdminListener::Tcp(port, guard)
             }
             AdminListen::Unix(path) => AdminListener::Unix(bind_unix(path)?),
         }),
         None => None,
     };
-    Ok(Listeners { metrics, admin })
+    Ok(Listeners {
+        metrics,
+        admin,
+        default_socket: None,
+    })
 }
 
 fn bind_tcp(
@@ -233,9 +218,8 @@ fn bind_tcp(
     })
 }
 
-fn bind_unix(path: &Path) -> Result<UnixListener, AdminError> {
-    let bound = SystemNetwork.listen_unix(path).map(UnixListener);
-    bound.map_err(|error| AdminError::Unix {
+fn bind_unix(path: &Path) -> Result<AdminSocket, AdminError> {
+    AdminSocket::bind(path).map_err(|error| AdminError::Unix {
         path: path.to_owned(),
         error: match error.kind() == io::ErrorKind::AddrInUse {
             true => error.kind().into(),
@@ -245,9 +229,23 @@ fn bind_unix(path: &Path) -> Result<UnixListener, AdminError> {
 }
 
 impl Listeners {
-    /// Whether there is an admin listener.
+    /// Binds a socket that no setting asks for, so the node also runs without it.
+    pub(crate) fn add_default_socket(&mut self, path: &Path, runtime: &Handle) {
+        let _entered = runtime.enter();
+        match AdminSocket::bind(path) {
+            Ok(socket) => {
+                tracing::info!(target: LOG_TARGET, path = %path.display(), "commands reach this node at its default socket");
+                self.default_socket = Some(socket);
+            }
+            Err(error) => {
+                tracing::info!(target: LOG_TARGET, path = %path.display(), %error, "cannot listen on the default socket; for commands such as `mesh status`, set admin.listen");
+            }
+        }
+    }
+
+    /// Whether a listener serves the API.
     pub(crate) fn has_admin(&self) -> bool {
-        self.admin.is_some()
+        self.admin.is_some() || self.default_socket.is_some()
     }
 
     /// Whether there is a listener that serves metrics, as both do.
@@ -257,7 +255,7 @@ impl Listeners {
 
     pub(crate) fn admin_addr(&self) -> Option<SocketAddr> {
         match &self.admin {
-            Some(AdminListener::Tcp(_, address, _)) => Some(*address),
+            Some(AdminListener::Tcp(port, _)) => Some(port.address),
             Some(AdminListener::Unix(..)) | None => None,
         }
     }
@@ -265,7 +263,7 @@ impl Listeners {
     /// Returns the authentication of the admin listener, if that uses TCP.
     pub(crate) fn auth(&self) -> Option<AdminAuth> {
         match &self.admin {
-            Some(AdminListener::Tcp(_, _, guard)) => Some(guard.auth.clone()),
+            Some(AdminListener::Tcp(_, guard)) => Some(guard.auth.clone()),
             Some(AdminListener::Unix(..)) | None => None,
         }
     }
@@ -285,19 +283,21 @@ impl Listeners {
         stop: &CancellationToken,
     ) {
         let routes = routes(registry, readiness);
+        if let Some(socket) = self.default_socket {
+            let served = serve::serve(socket, protect_socket(api.clone()), stop.clone());
+            tasks.spawn_on(served, runtime);
+        }
         let all = routes.clone().merge(api);
         if let Some((listener, _)) = self.metrics {
             tasks.spawn_on(serve::serve(listener, routes, stop.clone()), runtime);
         }
         match self.admin {
-            Some(AdminListener::Tcp(listener, _, guard)) => {
+            Some(AdminListener::Tcp(listener, guard)) => {
                 let served = serve::serve(listener, guard.protect(all), stop.clone());
                 tasks.spawn_on(served, runtime);
             }
             Some(AdminListener::Unix(listener)) => {
-                // Every client that may open the socket's file is an operator.
-                let caller = Caller::Operator("admin socket".to_owned());
-                let served = serve::serve(listener, all.layer(Extension(caller)), stop.clone());
+                let served = serve::serve(listener, protect_socket(all), stop.clone());
                 tasks.spawn_on(served, runtime);
             }
             None => {}

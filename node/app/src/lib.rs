@@ -18,6 +18,7 @@ mod reload;
 mod tests;
 
 use std::net::SocketAddr;
+use std::path::Path;
 use std::sync::Arc;
 
 use axum::Router;
@@ -156,6 +157,16 @@ pub(crate) enum Role {
 /// # Errors
 /// Returns a [`BuildError`] if the node cannot start.
 pub async fn start(settings: Settings, parts: Parts) -> Result<Bound, BuildError> {
+    start_with_socket(settings, parts, None).await
+}
+
+/// Like [`start`], and also serves the admin API at `default_socket` if it can.
+#[doc(hidden)]
+pub async fn start_with_socket(
+    settings: Settings,
+    parts: Parts,
+    default_socket: Option<&Path>,
+) -> Result<Bound, BuildError> {
     let Parts {
         runtimes,
         network,
@@ -168,7 +179,10 @@ pub async fn start(settings: Settings, parts: Parts) -> Result<Bound, BuildError
     let registry = Registry::new();
     registry.register(mesh_os::host::process_metrics()?)?;
     // Binds before the role starts, so that a port in use is reported before anything runs.
-    let listeners = admin::bind(settings.0.common(), &runtimes.admin).await?;
+    let mut listeners = admin::bind(settings.0.common(), &runtimes.admin).await?;
+    if let Some(path) = default_socket {
+        listeners.add_default_socket(path, &runtimes.admin);
+    }
     let supplied_credentials = settings.credentials().clone();
     let (role, readiness, node) = match settings.0.into_role() {
         RoleSpec::Proxy(spec) => {

@@ -57,6 +57,19 @@ impl Account {
     }
 }
 
+/// How the owner of a file or a socket relates to this process.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Owner {
+    /// Root, also if this process belongs to it.
+    Root,
+    /// The account of this process.
+    Own,
+    /// Another account.
+    Other,
+    /// The system cannot tell.
+    Unknown,
+}
+
 /// Returns whether only root can change or create the file at an absolute path, and no link leads to it.
 #[must_use]
 pub fn is_controlled_by_root(path: &Path) -> bool {

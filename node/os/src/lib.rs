@@ -34,6 +34,8 @@ pub mod shell;
 #[cfg(feature = "runtime")]
 pub mod signals;
 #[cfg(feature = "runtime")]
+pub mod socket_dir;
+#[cfg(feature = "runtime")]
 pub mod stdio;
 
 pub use self::feature::{Feature, Unsupported};

@@ -4,6 +4,7 @@
 
 mod flow;
 mod names;
+pub mod origin;
 mod overlap;
 mod quic;
 #[cfg(linux)]

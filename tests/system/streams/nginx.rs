@@ -5,6 +5,7 @@ use std::io::Read as _;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
@@ -16,7 +17,7 @@ use mesh_harness::ports::free_port;
 use mesh_harness::processes::Fleet;
 use mesh_harness::programs::{Daemon, Sha256, command, run};
 use mesh_harness::{Result, probe, web};
-use node::config::{AdminConfig, AdminListen, IngressAuth};
+use node::config::{AdminConfig, AdminListen, IngressAuth, TokenTable};
 use serde_json::Value;
 use tempfile::TempDir;
 use tokio::time::Instant;
@@ -341,20 +342,24 @@ async fn gateway_in_front_of_the_proxy() -> Result {
     mesh.stop()
 }
 
-/// The admin page receives updates through an nginx without special settings.
+/// The admin page receives updates through an nginx that only adds a token.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn gateway_in_front_of_the_admin_page() -> Result {
+    const TOKEN: &str = "0123456789abcdef0123";
+    let tokens = TokenTable::from_text(&format!("nginx:{TOKEN}\n"))?;
     let pki = Pki::new("test.example.com")?;
     let mut config = proxy_config(&pki, "proxy-1")?;
     config.common.admin = Some(AdminConfig {
         listen: AdminListen::Tcp(any_port()),
-        auth: IngressAuth::Open,
+        auth: IngressAuth::Tokens(Arc::new(tokens)),
     });
     let proxy = Node::proxy(config).await?;
     let admin = proxy.0.admin_addr().context("no admin listener")?;
     // nginx buffers responses by default. With buffers this large, a buffered event would not arrive in time.
     let http = "proxy_buffer_size 1m; proxy_buffers 8 1m; proxy_busy_buffers_size 2m;";
-    let server = format!("location /mesh/ {{ proxy_pass http://{admin}/; }}");
+    let server = format!(
+        "location /mesh/ {{ proxy_pass http://{admin}/; proxy_set_header Authorization 'Bearer {TOKEN}'; }}"
+    );
     let nginx = Nginx::start("", http, &server)?;
     let mut browser = Browser::open(&format!("http://{}/mesh/", nginx.addr), 800, 600).await?;
     browser.wait_for("#live[data-state=good]", "live").await?;

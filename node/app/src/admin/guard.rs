@@ -1,8 +1,8 @@
-//! Authenticates the clients of the admin listener over TCP.
+//! Authenticates the clients of the admin listener.
 //!
 //! Pages of other sites must not reach the listener through an operator's browser. On a loopback address, `Host` and
 //! `Origin` must therefore be loopback names: DNS rebinding results in another `Host`, and a page of another site in
-//! another `Origin`.
+//! another `Origin`. A browser also reaches a Unix socket, through a port that ssh forwards to it.
 //!
 //! If the listener needs tokens, a browser shows its dialog for a name and a password, and the token is the password.
 //! The browser then sends it with all requests to the listener, including those that pages of other sites cause. A
@@ -23,6 +23,11 @@ use mesh_io::http::web;
 use mesh_io::live::Live;
 use mesh_link::revocation;
 use mesh_proxy::{Caller, LoginLog, RefusedLogin, Secret};
+
+use super::clients::LocalClient;
+
+/// The name of a caller without a token.
+const ANONYMOUS: &str = "admin listener";
 
 /// The checks of a listener.
 #[derive(Debug, Clone)]
@@ -49,16 +54,24 @@ impl Guard {
         routes.layer(middleware::from_fn_with_state(self, Self::check))
     }
 
-    async fn check(State(guard): State<Self>, mut request: Request, next: Next) -> Response {
+    async fn check(
+        State(guard): State<Self>,
+        ConnectInfo(client): ConnectInfo<LocalClient>,
+        mut request: Request,
+        next: Next,
+    ) -> Response {
         let caller = match guard.authenticate(request.method(), request.headers()) {
             Ok(caller) => caller,
             Err(response) => {
                 if response.status() == StatusCode::UNAUTHORIZED {
-                    guard.log_refusal(&request);
+                    guard.log_refusal(&request, &client);
                 }
                 return *response;
             }
         };
+        if matches!(&caller, Caller::Operator(name) if name == ANONYMOUS) {
+            request.extensions_mut().insert(client);
+        }
         request.extensions_mut().insert(caller.clone());
         let (method, headers) = (request.method().clone(), request.headers().clone());
         let mut response = next.run(request).await;
@@ -84,14 +97,13 @@ impl Guard {
         response.map(|body| Body::from_stream(body.into_data_stream().take_until(rejected)))
     }
 
-    fn log_refusal(&self, request: &Request) {
+    fn log_refusal(&self, request: &Request, client: &LocalClient) {
         let (method, headers) = (request.method(), request.headers());
         let has_secret =
             web::presented_token(headers).is_some() || password(method, headers).is_some();
-        let client = request.extensions().get::<ConnectInfo<SocketAddr>>();
         self.refused_logins.record(&RefusedLogin {
             secret: Secret::wrong_if(has_secret),
-            client: client.map(|client| client.0.ip()),
+            client: client.address().map(|address| address.ip()),
             listen: &self.address,
             site: None,
             trace: None,
@@ -100,13 +112,12 @@ impl Guard {
 
     /// Returns the caller, or the response that rejects the request.
     fn authenticate(&self, method: &Method, headers: &HeaderMap) -> Result<Caller, Box<Response>> {
-        if self.address.ip().is_loopback() && !web::is_same_site(headers, web::is_loopback_name) {
-            let message = "the Host and Origin of a request to this listener must be loopback names, such as localhost\n";
-            return Err(Box::new((StatusCode::FORBIDDEN, message).into_response()));
+        if self.address.ip().is_loopback() {
+            check_site(headers)?;
         }
         let auth = self.auth.now();
         let IngressAuth::Tokens(tokens) = &*auth else {
-            return Ok(Caller::Operator("admin listener".to_owned()));
+            return Ok(Caller::Operator(ANONYMOUS.to_owned()));
         };
         let presented = web::presented_token(headers);
         let name = presented.and_then(|token| tokens.matches(token));
@@ -127,6 +138,41 @@ impl Guard {
             (StatusCode::UNAUTHORIZED, challenges, message).into_response(),
         ))
     }
+}
+
+/// Adds the checks of a Unix socket to `routes`. Every client that may open its file is an operator.
+pub(super) fn protect_socket(routes: Router) -> Router {
+    let check =
+        async |ConnectInfo(client): ConnectInfo<LocalClient>, mut request: Request, next: Next| {
+            // Other programs name any host for a socket.
+            if is_of_browser(request.headers())
+                && let Err(response) = check_site(request.headers())
+            {
+                return *response;
+            }
+            let extensions = request.extensions_mut();
+            extensions.insert(Caller::Operator("admin socket".to_owned()));
+            extensions.insert(client);
+            next.run(request).await
+        };
+    routes.layer(middleware::from_fn(check))
+}
+
+/// A page can change `User-Agent` in some browsers, but cannot remove the other fields.
+fn is_of_browser(headers: &HeaderMap) -> bool {
+    let agent = headers.get(header::USER_AGENT);
+    agent.is_some_and(|agent| agent.as_bytes().starts_with(b"Mozilla/"))
+        || headers.contains_key(header::ORIGIN)
+        || headers.contains_key(header::ACCEPT_LANGUAGE)
+}
+
+/// Rejects a request that a page of another site may have caused.
+fn check_site(headers: &HeaderMap) -> Result<(), Box<Response>> {
+    if web::is_same_site(headers, web::is_loopback_name) {
+        return Ok(());
+    }
+    let message = "the Host and Origin of a request to this listener must be loopback names, such as localhost\n";
+    Err(Box::new((StatusCode::FORBIDDEN, message).into_response()))
 }
 
 /// Returns the password of a browser, if it counts for `method`.

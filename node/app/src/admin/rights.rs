@@ -10,6 +10,7 @@ use mesh_proto::grant::{Grant, Permission, PrincipalPattern};
 use mesh_proto::principal::Principal;
 use mesh_proxy::{Caller, View};
 
+use super::clients::LocalClient;
 use super::error::{ApiResult, ErrorResponse};
 use super::state::Node;
 
@@ -50,6 +51,14 @@ pub(super) async fn check(
     next: Next,
 ) -> ApiResult<Response> {
     let permission = access.permission();
+    if let Some(client) = request.extensions().get::<LocalClient>().cloned() {
+        // Some queries are POST requests.
+        let is_change = permission != Permission::Read && !request.method().is_safe();
+        if let Err(refusal) = client.check(is_change).await {
+            tracing::info!(target: "audit", who = refusal.client(), right = %permission, path = request.uri().path(), "refused");
+            return Err(ErrorResponse(StatusCode::FORBIDDEN, refusal.to_string()));
+        }
+    }
     let view = match (request.extensions().get::<Caller>(), &node) {
         (Some(Caller::Operator(_)), _) => View::Everything,
         (Some(Caller::Remote(actor)), Node::Proxy(proxy)) if proxy.may(actor, permission) => {

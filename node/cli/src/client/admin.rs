@@ -4,23 +4,29 @@ mod address;
 mod person;
 mod remote_proxy;
 mod selection;
+mod this_host;
 
+use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::stream;
 use http::{Method, StatusCode, header};
 use http_body_util::Full;
 use mesh_config::api::admin_api::ApiError;
 use mesh_config::{AdminConfig, AdminListen, IngressAuth};
 use mesh_io::http::fetch::exchange;
 use mesh_io::live::Live;
-use mesh_io::net::{Network as _, SystemNetwork, connector};
+use mesh_io::net::race::{Alternating, Race};
+use mesh_io::net::{SystemNetwork, resolve_address};
+use mesh_os::net::{UnixStream, destination};
 use mesh_proto::name::NodeName;
 use mesh_user::{GaveUp, UserClient, UserConfig};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use tokio::net::TcpStream;
 use tokio::sync::OnceCell;
 
 pub(crate) use self::person::address_in;
@@ -29,6 +35,7 @@ pub use self::selection::AdminArgs;
 pub(crate) use self::selection::{
     login_of, with_client, with_node_client, with_node_or_login_client,
 };
+pub(crate) use self::this_host::default_socket;
 use super::identity::UserIdentity;
 use crate::terminal::error::CliError;
 
@@ -334,8 +341,8 @@ impl AdminClient {
                      or name one proxy with --proxy"
                 }
                 Endpoint::Tcp(_) | Endpoint::Unix(_) => {
-                    "check that its service runs and that its config has an [admin] section, or name its listener with \
-                     --admin or MESH_ADMIN; \
+                    "check that it runs, and run this command as its account, or with sudo for a service, or name its \
+                     listener with --admin or MESH_ADMIN; \
                      to reach a proxy as a user, see `mesh login --help`"
                 }
             },
@@ -353,15 +360,11 @@ impl AdminClient {
         let request = request
             .body(Full::new(body.unwrap_or_default()))
             .map_err(|error| unreachable(error.to_string()))?;
+        // Connections through `SystemNetwork` would count as those of a node, which may change nothing.
         let exchange = async {
             match &self.endpoint {
-                Endpoint::Tcp(address) => {
-                    let socket = connector::connect(&SystemNetwork, address, None).await?;
-                    exchange(socket, request).await
-                }
-                Endpoint::Unix(path) => {
-                    exchange(SystemNetwork.connect_unix(path).await?, request).await
-                }
+                Endpoint::Tcp(address) => exchange(connect(address).await?, request).await,
+                Endpoint::Unix(path) => exchange(UnixStream::connect(path).await?, request).await,
                 Endpoint::Proxy(remote) => exchange(remote.stream().await?, request).await,
             }
         };
@@ -373,6 +376,20 @@ impl AdminClient {
                 Err(error) => unreachable(format!("{error:#}")),
             })
     }
+}
+
+/// Races the addresses of `HOST:PORT`.
+async fn connect(address: &str) -> io::Result<TcpStream> {
+    let names = stream::iter([resolve_address(&SystemNetwork, address).await]);
+    let attempt = |address| TcpStream::connect(destination(address));
+    let connected = Race::TCP
+        .run(&mut Alternating::default(), names, attempt)
+        .await;
+    connected.map_err(|mut errors| {
+        errors
+            .pop()
+            .unwrap_or_else(|| io::ErrorKind::NotFound.into())
+    })
 }
 
 #[cfg(test)]

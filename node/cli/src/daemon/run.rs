@@ -18,6 +18,7 @@ use clap::Args;
 use mesh_app::{Bound, Parts, Runtimes};
 use mesh_config::{ConfigFiles, ReplacedCertificates, Resolved, Settings, Sources};
 use mesh_link::observe::log::{Log, LogFile};
+use mesh_os::net::origin::NODE_THREAD;
 use mesh_os::signals::Reload;
 use tokio::runtime::Runtime;
 use tokio::sync::watch;
@@ -26,6 +27,7 @@ use tokio_util::sync::CancellationToken;
 use super::enrol;
 use super::reload::{self, Reloader};
 use super::supervisor::Supervisor;
+use crate::client::admin::default_socket;
 use crate::process::logging::{init_log, report_dropped};
 use crate::process::runtime::{BLOCKED_GRACE, Signals, block_on, single_threaded};
 use crate::process::sources::SourceArgs;
@@ -127,7 +129,10 @@ fn serve(
             _ = signals.next() => return Ok(()),
             enrolled = enrol::obtain_identity(loaded.settings, awaits_clock, &mut parts, &mut reloader, &prepare) => enrolled?,
         };
-        let mut bound = mesh_app::start(settings, parts)
+        // Commands on the signer's host mean its proxy.
+        let is_signer = settings.renewal().serves.is_some();
+        let socket = (!is_signer).then(|| default_socket(settings.0.common())).flatten();
+        let mut bound = mesh_app::start_with_socket(settings, parts, socket.as_deref())
             .await
             .map_err(|error| CliError::Failed(error.to_string()))?;
         reloader.attach(&bound.reload_handle());
@@ -243,7 +248,7 @@ impl Threads {
             std::io::Result::Ok(handle)
         };
         let main = single_threaded()?;
-        let admin = spawn("admin".into())?;
+        let admin = spawn(NODE_THREAD.into())?;
         let mut shards = vec![main.handle().clone()];
         for shard in 1..shard_count {
             shards.push(spawn(format!("shard-{shard}"))?);

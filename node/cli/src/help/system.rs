@@ -44,7 +44,7 @@ const FEATURE_TEXTS: &[(Feature, &str, &str)] = &[
     (Feature::UnixSockets, ", unix:/path or ", " or "),
     (Feature::UnixSockets, ", unix:PATH or ", " or "),
     (Feature::UnixSockets, ", or `unix:PATH`", ""),
-    (Feature::UnixSockets, ", or else /run/mesh/NAME/admin.sock", ""),
+    (Feature::UnixSockets, ", or else the socket of this host's node", ""),
     (Feature::UnixSockets, "BIND or unix:/path", "BIND"),
 ];
 

@@ -108,9 +108,9 @@ struct HostArgs {
 
 #[derive(Debug, Args)]
 struct ListenerArgs {
-    /// The port of the admin listener, on 127.0.0.1.
-    #[arg(long, value_name = "PORT", default_value_t = 7480)]
-    admin_port: u16,
+    /// A port of 127.0.0.1 for the admin listener, in place of its Unix socket. On Windows, the default is 7480.
+    #[arg(long, value_name = "PORT")]
+    admin_port: Option<u16>,
     /// The IP address of the metrics listener. For a Prometheus on another host, choose a private address, or 0.0.0.0
     /// behind a firewall: the listener has no authentication.
     #[arg(long, value_name = "IP", default_value_t = Ipv4Addr::LOCALHOST.into())]

@@ -47,7 +47,7 @@ settings! {
             .live(),
     }
     other_fields {
-        /// The authentication; it may be open on a loopback address or a Unix socket.
+        /// The authentication. If it is open, only root and the account of the node are served.
         auth: IngressAuth,
     }
 }

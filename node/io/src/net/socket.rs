@@ -7,6 +7,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use mesh_os::net::origin::{self, Mark};
 use mesh_os::net::{self as os, UnixListener, UnixStream};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -105,11 +106,17 @@ impl SystemSocket {
     pub(super) async fn connect(address: SocketAddr) -> io::Result<Self> {
         let stream = tokio::net::TcpStream::connect(os::destination(address)).await?;
         configure_tcp(&SockRef::from(&stream));
-        Ok(Self::Tcp(SystemTcp::new(stream, address)))
+        let mark = origin::mark_tcp(&stream, address)?;
+        Ok(Self::Tcp(SystemTcp {
+            mark,
+            ..SystemTcp::new(stream, address)
+        }))
     }
 
     pub(super) async fn connect_unix(path: &Path) -> io::Result<Self> {
-        UnixStream::connect(path).await.map(Self::Unix)
+        let stream = UnixStream::connect(path).await?;
+        origin::mark_unix(&stream)?;
+        Ok(Self::Unix(stream))
     }
 }
 
@@ -127,6 +134,8 @@ pub(super) struct SystemTcp {
     /// The connection has failed. The kernel reports a failure once, to a read or a write; later reads return an end
     /// of file.
     has_failed: bool,
+    /// Tells an admin listener of this host that a node has connected. It is dropped after the stream.
+    mark: Option<Mark>,
 }
 
 impl SystemTcp {
@@ -135,6 +144,7 @@ impl SystemTcp {
             stream: os::TcpStream::new(stream),
             peer,
             has_failed: false,
+            mark: None,
         }
     }
 
@@ -162,6 +172,7 @@ impl SystemTcp {
             stream: self.stream.rehome()?,
             peer: self.peer,
             has_failed: self.has_failed,
+            mark: self.mark,
         })
     }
 }

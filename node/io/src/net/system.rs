@@ -10,6 +10,8 @@ use super::socket::{SystemListener, SystemSocket, SystemUnixListener};
 use super::{BoxFuture, FlowSocket, Listener, Network, Socket, UdpBinding};
 
 /// The operating system's sockets and resolver, on tokio.
+///
+/// Its connections count as those of a node, so an admin listener accepts no changes over them without a token.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct SystemNetwork;
 

@@ -7,7 +7,38 @@ use std::process::Command;
 
 use nix::unistd::{Uid, User};
 
-use super::Account;
+use super::{Account, Owner};
+
+impl Owner {
+    pub(crate) fn of(uid: u32) -> Self {
+        let read = |path| std::fs::read_to_string(path).ok();
+        let overflow =
+            read("/proc/sys/kernel/overflowuid").and_then(|text| text.trim().parse().ok());
+        let map = read("/proc/self/uid_map").filter(|_| uid == overflow.unwrap_or(65534));
+        Self::in_namespace(uid, Uid::effective().as_raw(), map.as_deref())
+    }
+
+    /// A user namespace shows all accounts that it does not map with one number. If `uid` is that number, `map` is the
+    /// text of `uid_map`.
+    fn in_namespace(uid: u32, own: u32, map: Option<&str>) -> Self {
+        if let Some(map) = map {
+            let column = |index| {
+                map.lines()
+                    .filter_map(move |line| line.split_whitespace().nth(index))
+            };
+            let maps_root = column(1).any(|outside| outside == "0");
+            let maps_all = column(2).any(|count| count.parse() == Ok(u32::MAX));
+            if !maps_all && (uid == own || !maps_root) {
+                return Self::Unknown;
+            }
+        }
+        match uid {
+            0 => Self::Root,
+            _ if uid == own => Self::Own,
+            _ => Self::Other,
+        }
+    }
+}
 
 pub(super) fn find(name: &str) -> io::Result<Option<Account>> {
     let local = User::from_name(name)?.map(|user| Account {
@@ -70,4 +101,27 @@ pub(super) fn with_rights<T>(
 pub(super) fn is_exclusive(metadata: &Metadata, uid: u32) -> bool {
     const WRITABLE_BY_OTHERS: u32 = 0o022;
     [0, uid].contains(&metadata.uid()) && metadata.mode() & WRITABLE_BY_OTHERS == 0
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unmapped_account_is_never_taken_for_the_own() {
+        const NOBODY: u32 = 65534;
+        for (uid, own, map, expected) in [
+            (0, 990, None, Owner::Root),
+            (990, 990, None, Owner::Own),
+            (991, 990, None, Owner::Other),
+            (NOBODY, NOBODY, Some("0 0 4294967295"), Owner::Own),
+            // A unit with PrivateUsers=yes.
+            (NOBODY, 990, Some("0 0 1\n990 990 1"), Owner::Other),
+            (NOBODY, NOBODY, Some("0 0 1\n65534 65534 1"), Owner::Unknown),
+            // A pod with a user namespace, to which the container runtime is unmapped.
+            (NOBODY, 990, Some("0 131072 65536"), Owner::Unknown),
+        ] {
+            assert_eq!(Owner::in_namespace(uid, own, map), expected, "{map:?}");
+        }
+    }
 }

@@ -5,7 +5,7 @@ mod quic;
 
 use std::io::{self, IoSlice};
 use std::os::fd::AsFd as _;
-use std::os::unix::fs::{FileTypeExt as _, PermissionsExt as _};
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -18,11 +18,7 @@ pub(super) use self::flow::Flow;
 pub(super) use self::quic::Quic;
 
 pub(super) fn listen_unix(path: &Path, backlog: i32) -> io::Result<UnixListener> {
-    let left_behind = std::fs::symlink_metadata(path)
-        .is_ok_and(|found| found.file_type().is_socket())
-        && std::os::unix::net::UnixStream::connect(path)
-            .is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused);
-    if left_behind {
+    if crate::socket_dir::is_abandoned(path) {
         std::fs::remove_file(path)?;
     }
     let socket = socket2::Socket::new(socket2::Domain::UNIX, socket2::Type::STREAM, None)?;

@@ -1,32 +1,23 @@
 //! Selects the node of a verb from its flags, the environment and the login.
 
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use clap::Args;
 use mesh_config::input::{Unreadable, read_text_or_pipe};
 use mesh_config::secret::{TOKENS_FILE_BYTES_MAX, TokenFault, presented};
-use mesh_config::setup_layout::{ADMIN_SOCKET, RUNTIME_ROOT};
-use mesh_io::net::{SystemNetwork, connector};
 use mesh_proto::name::Cluster;
 use mesh_user::UserConfig;
 
-use super::{AdminClient, CONNECT_DEADLINE, address};
+use super::{AdminClient, CONNECT_DEADLINE, address, this_host};
 use crate::client::identity::{self, IdentityFile, Logins, UserIdentity};
 use crate::process::runtime::block_on;
 use crate::terminal::error::CliError;
-
-/// The default admin listener of a node on this host.
-const DEFAULT_ADDRESS: &str = "127.0.0.1:7480";
-
-/// The time limit for connecting to that listener before the login is used.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The address of the node's admin API.
 #[derive(Debug, Clone, Default, Args)]
 pub struct AdminArgs {
     /// The admin listener of the node: `[http://]HOST[:PORT]`, or `unix:PATH`; by default
-    /// http://127.0.0.1:7480, or else /run/mesh/NAME/admin.sock. After `mesh login`, commands for the whole cluster use its proxies instead. [env: MESH_ADMIN=]
+    /// http://127.0.0.1:7480, or else the socket of this host's node. After `mesh login`, commands for the whole cluster use its proxies instead. [env: MESH_ADMIN=]
     #[arg(long, value_name = "URL", conflicts_with_all = ["proxy", "identity"])]
     admin: Option<String>,
     /// A file with the token that the listener requires: the token alone, or the tokens file of the node
@@ -64,48 +55,12 @@ pub(crate) fn with_node_or_login_client<T>(
     args: &AdminArgs,
     work: impl AsyncFnOnce(&AdminClient) -> Result<T, CliError>,
 ) -> Result<T, CliError> {
-    let default = if args.names_node() || (args.identity.is_none() && has_default_listener()?) {
-        DefaultNode::ThisHost
+    let default = if args.names_node() || (args.identity.is_none() && this_host::has_node()?) {
+        DefaultNode::ProxyOfThisHost
     } else {
         DefaultNode::Login
     };
     run(args.client(default)?, work)
-}
-
-fn has_default_listener() -> Result<bool, CliError> {
-    block_on(async {
-        let connect = connector::connect(&SystemNetwork, DEFAULT_ADDRESS, None);
-        let connected = tokio::time::timeout(PROBE_TIMEOUT, connect).await;
-        Ok(matches!(connected, Ok(Ok(_))))
-    })
-}
-
-/// Returns the admin sockets of this host's running units, as far as this account can see them.
-fn unit_sockets() -> Vec<String> {
-    let units = Path::new(RUNTIME_ROOT).read_dir().into_iter().flatten();
-    let mut sockets: Vec<String> = units
-        .flatten()
-        .map(|unit| unit.path().join(ADMIN_SOCKET))
-        .filter(|socket| socket.exists())
-        .map(|socket| format!("unix:{}", socket.display()))
-        .collect();
-    sockets.sort();
-    sockets
-}
-
-/// Returns the address of the admin listener on this host, if no flag or variable names one.
-fn default_address() -> Result<String, CliError> {
-    let sockets = unit_sockets();
-    if sockets.is_empty() || has_default_listener()? {
-        return Ok(DEFAULT_ADDRESS.into());
-    }
-    match &sockets[..] {
-        [only] => Ok(only.clone()),
-        several => Err(CliError::Usage(format!(
-            "this host runs several nodes: choose one with --admin {}",
-            several.join(" or --admin ")
-        ))),
-    }
 }
 
 /// Returns the identity that commands use by default, if it belongs to `cluster`.
@@ -135,8 +90,10 @@ fn env(name: &str) -> Option<String> {
 enum DefaultNode {
     /// A proxy of the login; without a login, the node of this host.
     Login,
-    /// The node of this host.
+    /// The only node of this host.
     ThisHost,
+    /// Like `ThisHost`, or else the only proxy of this host.
+    ProxyOfThisHost,
 }
 
 impl AdminArgs {
@@ -159,7 +116,9 @@ impl AdminArgs {
             Some(text) => ("--admin", Some(text.clone())),
             None => ("MESH_ADMIN", env("MESH_ADMIN")),
         };
-        let address = text.clone().map_or_else(default_address, Ok)?;
+        let address = text
+            .clone()
+            .map_or_else(|| this_host::address(default != DefaultNode::ThisHost), Ok)?;
         let (endpoint, url) = address::parse(&address)
             .map_err(|why| CliError::Usage(format!("{source} {address}: {why}")))?;
         let tokens = match &self.token_file {
@@ -169,7 +128,7 @@ impl AdminArgs {
                 None => Vec::new(),
             },
         };
-        let ignores_login = default == DefaultNode::ThisHost
+        let ignores_login = default != DefaultNode::Login
             && text.is_none()
             && matches!(Logins::of_user().current(), Ok(Some(_)));
         Ok(AdminClient {
@@ -196,7 +155,7 @@ impl AdminArgs {
             proxies if self.identity.is_some() => proxies.unwrap_or_default(),
             _ if env("MESH_ADMIN").is_some() => return Ok(None),
             Some(proxies) => proxies,
-            None if default == DefaultNode::ThisHost || env("MESH_TOKEN_FILE").is_some() => {
+            None if default != DefaultNode::Login || env("MESH_TOKEN_FILE").is_some() => {
                 return Ok(None);
             }
             None if path.as_deref().is_some_and(is_join) || logins.current()?.is_some() => {
@@ -205,7 +164,7 @@ impl AdminArgs {
             None => return Ok(None),
         };
         let texts: Vec<String> = proxies.split(',').map(str::to_owned).collect();
-        if default == DefaultNode::ThisHost || identity::names_proxies(&texts) {
+        if default != DefaultNode::Login || identity::names_proxies(&texts) {
             identity::proxies(&texts)?;
         }
         let identity = UserIdentity::select(path.as_deref(), &logins, "--proxy")?;

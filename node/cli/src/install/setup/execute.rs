@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
-use mesh_config::{AdminListen, ConfigFiles, ProxySpec, Warning};
+use mesh_config::{ConfigFiles, ProxySpec, Warning};
 use tokio::time::{Instant, sleep};
 
 use super::copies::Copies;
@@ -31,7 +31,7 @@ pub(super) fn execute(mut plan: Plan, host: &Host, args: &HostArgs) -> Result<()
     followers::check_obstacles(&plan, &changes, args.replace)?;
     // A new job would not replace an agent that was started by hand.
     let is_new_job = host.init().is_some() && !plan.config.exists();
-    plan.check_ports(&|| own_admin_port(&plan).filter(|_| !is_new_job))?;
+    plan.check_ports(&|| own_port(&plan).filter(|_| !is_new_job))?;
     check_own_address(&plan, &changes, args.dry_run)?;
     let stays_invalid = note_remaining_errors(&mut plan);
     if let Some(finding) = agent::name_in_use(&plan) {
@@ -95,7 +95,7 @@ pub(super) fn execute(mut plan: Plan, host: &Host, args: &HostArgs) -> Result<()
     } else if !plan.units.is_empty() && host.uses_systemd() && started.is_ok() {
         let found = node.or_else(|| find_node(&plan.config).filter(Result::is_ok));
         node = found.map(|node| node.map(Running::just_started));
-    } else if plan.admin_address.is_some() && host.init().is_some() && started.is_ok() {
+    } else if !plan.own_ports.is_empty() && host.init().is_some() && started.is_ok() {
         node = wait_for_node(&plan.config);
     }
     // The checks also explain why a unit did not start.
@@ -203,13 +203,14 @@ fn wait_for_node(config: &Path) -> Option<Result<Running, Finding>> {
     }
 }
 
-/// Returns the planned admin port if the node already answers there.
-fn own_admin_port(plan: &Plan) -> Option<u16> {
-    let address = plan.admin_address?;
+/// Returns a TCP port of the node, if it already runs.
+fn own_port(plan: &Plan) -> Option<u16> {
     let name = plan.config.file_stem()?.to_str()?;
-    let client = AdminClient::of_listener(&AdminListen::Tcp(address));
-    let found = block_on(async { Ok(Running::at(client, name).await) });
-    found.ok()?.ok().map(|_| address.port())
+    plan.own_ports.iter().find_map(|(admin, port)| {
+        let client = AdminClient::of_listener(admin);
+        let found = block_on(async { Ok(Running::at(client, name).await) });
+        found.ok()?.ok().map(|_| *port)
+    })
 }
 
 /// A mistyped host would otherwise end up in the config, the join files and perhaps the name of the cluster.

@@ -3,7 +3,9 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use mesh_config::setup_layout::{DENY_FILE, SIGNER_DIR, SIGNER_SUBDIR, STATE_ROOT, STATE_SUBDIR};
+use mesh_config::setup_layout::{
+    ADMIN_SOCKET, DENY_FILE, RUNTIME_ROOT, SIGNER_DIR, SIGNER_SUBDIR, STATE_ROOT, STATE_SUBDIR,
+};
 use mesh_io::message::shell_word;
 pub(super) use mesh_os::service::files::Ownership;
 use mesh_os::service::init::Init;
@@ -192,6 +194,16 @@ impl Host {
             Some(service) => service.state_dir(),
             None => self.state_root.join(node.as_str()),
         }
+    }
+
+    /// Only a unit has a runtime directory.
+    pub(super) fn admin_socket(&self, node: &NodeName) -> PathBuf {
+        let dir = if self.uses_systemd() {
+            Path::new(RUNTIME_ROOT).join(node.as_str())
+        } else {
+            self.state_dir(node)
+        };
+        dir.join(ADMIN_SOCKET)
     }
 
     /// The directories in which a run can write keys or passwords.

@@ -7,6 +7,7 @@ use std::{fs, io};
 
 use certs::{Credentials, Kind};
 use clap::Args;
+use mesh_io::message::shell_word;
 use mesh_proto::name::NodeName;
 use mesh_proto::target::IpProtocol;
 
@@ -15,7 +16,7 @@ use super::main_config::SharingRole;
 use super::plan::{
     Content, Plan, PlannedPort, installed_credentials, is_same_identity, parse_join, read,
 };
-use super::templates::{ACCESS_FILE, ProxyTemplate, public_address};
+use super::templates::{ACCESS_FILE, ProxyTemplate, admin_listen, listen_text, public_address};
 use super::{HostArgs, ListenerArgs, set_up_node};
 use crate::terminal::error::{CliError, failed, usage};
 use crate::terminal::input::read_input;
@@ -97,9 +98,9 @@ pub(super) fn proxy(args: &ProxyArgs) -> Result<(), CliError> {
         };
         plan.next += &format!(
             "Make every later change {place}. When this proxy lists your agents, put its address into DNS.\n\
-             next: {} agents --admin http://127.0.0.1:{}\n",
+             next: {} agents --admin {}\n",
             program::name(),
-            args.ports.admin_port,
+            shell_word(listen_text(&admin_listen(host, name, &args.ports))),
         );
         Ok(plan)
     })

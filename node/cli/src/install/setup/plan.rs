@@ -5,12 +5,11 @@ mod ports;
 
 use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
-use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use certs::{Credentials, FileKinds};
 use mesh_config::join::JoinFile;
-use mesh_config::{ConfigFiles, Resolved, Settings, Sources};
+use mesh_config::{AdminListen, ConfigFiles, Resolved, Settings, Sources};
 use mesh_io::clock::WallClock;
 use mesh_io::message::shell_word;
 use mesh_os::fs::Lock;
@@ -100,8 +99,9 @@ pub(super) struct Plan {
     pub(super) dirs: Vec<(PathBuf, Ownership)>,
     files: Vec<PlannedFile>,
     pub(super) ports: Vec<PlannedPort>,
-    /// The one of `ports` at which the node answers admin requests.
-    pub(super) admin_address: Option<SocketAddr>,
+    /// The admin listeners at which the node may already run, each with a TCP port that it then has. It is empty unless
+    /// the plan writes a main config.
+    pub(super) own_ports: Vec<(AdminListen, u16)>,
     /// The `HOST:PORT` of this host, which must resolve before its config is written.
     pub(super) own_address: Option<String>,
     pub(super) units: Vec<Unit>,

@@ -1,8 +1,11 @@
 //! The files that all nodes, or all proxies, have in common.
 
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::Path;
 
+use mesh_config::AdminListen;
+use mesh_os::Feature;
+use mesh_os::socket_dir::PATH_BYTES_MAX;
 use mesh_proto::name::NodeName;
 use mesh_proto::target::IpProtocol;
 
@@ -22,6 +25,9 @@ pub(super) const FIRST_PROXY: &str = "proxy-1";
 
 /// Only a process with a capability may listen below this port.
 pub(super) const UNPRIVILEGED_PORT_MIN: u16 = 1024;
+
+/// The admin listener of a node that cannot have a Unix socket.
+const DEFAULT_ADMIN: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 7480);
 
 const LOW_PORTS_DROP_IN: &str = "[Service]
 AmbientCapabilities=CAP_NET_BIND_SERVICE
@@ -97,14 +103,15 @@ pub(super) fn add_node(
     ports: &ListenerArgs,
     settings: &str,
 ) {
-    let admin = SocketAddr::from((Ipv4Addr::LOCALHOST, ports.admin_port));
+    let admin = admin_listen(host, name, ports);
     let metrics = SocketAddr::new(ports.metrics_address, ports.metrics_port);
     let text = format!(
         "# You can edit this file. `mesh config init` prints one that explains every key.\n\
          join = {join}\n{settings}\n\
-         [admin]\nlisten = \"{admin}\"\n\n\
+         [admin]\nlisten = {admin}\n\n\
          [metrics]\nlisten = \"{metrics}\"\n",
         join = quoted(&host.join_file(name).to_string_lossy()),
+        admin = quoted(&listen_text(&admin)),
     );
     let old = read(&host.config(name)).unwrap_or_default();
     let text = if is_same_proxy(&text, &old) {
@@ -114,17 +121,61 @@ pub(super) fn add_node(
     };
     add_unit(plan, host, name);
     plan.file(host.config(name), &text, Content::Config, host.config_owner);
-    plan.admin_address = Some(admin);
-    for (address, remedy) in [
-        (admin, "change --admin-port"),
-        (metrics, "change --metrics-port or --metrics-address"),
-    ] {
+    let mut listeners = Vec::new();
+    match admin {
+        AdminListen::Tcp(address) => {
+            listeners.push((address, "change --admin-port"));
+            plan.own_ports.push((admin, address.port()));
+        }
+        AdminListen::Unix(_) => {
+            // The planned port may be that of another program.
+            let own = installed_address(host, name, "metrics").unwrap_or(metrics);
+            plan.own_ports.extend([
+                (admin, own.port()),
+                (AdminListen::Tcp(DEFAULT_ADMIN), DEFAULT_ADMIN.port()),
+            ]);
+        }
+    }
+    listeners.push((metrics, "change --metrics-port or --metrics-address"));
+    for (address, remedy) in listeners {
         plan.ports.push(PlannedPort {
             protocol: IpProtocol::Tcp,
             address,
             file: host.config(name),
             remedy,
         });
+    }
+}
+
+/// Returns the address of the admin listener. It is a Unix socket, unless the system has none or its path is too long.
+pub(super) fn admin_listen(host: &Host, name: &NodeName, ports: &ListenerArgs) -> AdminListen {
+    if let Some(port) = ports.admin_port {
+        return AdminListen::Tcp((Ipv4Addr::LOCALHOST, port).into());
+    }
+    // Repeating a command must not move the listener of a node that has the default port.
+    let has_default_port = installed_address(host, name, "admin") == Some(DEFAULT_ADMIN);
+    let socket = host.admin_socket(name);
+    if has_default_port
+        || !Feature::UnixSockets.is_supported()
+        || socket.as_os_str().len() > PATH_BYTES_MAX
+    {
+        AdminListen::Tcp(DEFAULT_ADMIN)
+    } else {
+        AdminListen::Unix(socket)
+    }
+}
+
+/// Returns the TCP address that a section of the installed main config has.
+fn installed_address(host: &Host, name: &NodeName, section: &str) -> Option<SocketAddr> {
+    let config: serde_json::Value = toml::from_str(&read(&host.config(name)).ok()?).ok()?;
+    config[section]["listen"].as_str()?.parse().ok()
+}
+
+/// Returns the address as `admin.listen` and `--admin` take it.
+pub(super) fn listen_text(listen: &AdminListen) -> String {
+    match listen {
+        AdminListen::Tcp(address) => address.to_string(),
+        AdminListen::Unix(path) => format!("unix:{}", path.display()),
     }
 }
 

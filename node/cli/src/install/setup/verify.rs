@@ -101,7 +101,7 @@ impl Running {
             Some(admin) => Self::at(AdminClient::of_config(admin), name).await,
             None => Err(unchecked(
                 name,
-                "it has no admin listener",
+                "its config names no admin listener",
                 "set admin.listen",
             )),
         }

@@ -173,7 +173,7 @@ impl Proxy {
         let name = &self.spec.common.name;
         let Some(admin) = &self.spec.common.admin else {
             return Ok(Some(format!(
-                "{UNKNOWN}, because {name} has no admin listener; {REMEDY}"
+                "{UNKNOWN}, because the config of {name} names no admin listener; {REMEDY}"
             )));
         };
         let client = AdminClient::of_config(admin);
