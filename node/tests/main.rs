@@ -5,6 +5,7 @@
 mod chart;
 #[allow(deprecated, reason = "checks the released fields of `Loaded`")]
 mod config;
+mod documented;
 mod documents;
 mod examples;
 mod layout;
