@@ -85,7 +85,10 @@ fn restore_setup(samples: &str) -> Result<tempfile::TempDir> {
     prints(dir, "certs init --cluster example.com", &[])?;
     for (role, name) in [("proxy", "proxy-1"), ("agent", "a1")] {
         fs::create_dir_all(dir.join("state").join(name))?;
-        fs::write(dir.join(format!("state/{name}/denied.txt")), "")?;
+        let deny_list = dir.join(format!("state/{name}/denied.txt"));
+        if !deny_list.exists() {
+            fs::write(deny_list, "")?;
+        }
         let bundle = format!(
             "certs bundle {role} {name} --proxy 127.0.0.1:7443 --output state/{name}/{name}.join"
         );
@@ -153,11 +156,51 @@ fn the_record_in_json_and_the_lifetimes_are_understood() -> Result {
 }
 
 #[test]
-fn the_snapshots_and_the_history_of_proxies_are_read() -> Result {
+fn ports_users_and_the_deny_list_of_an_agent_are_understood() -> Result {
+    let temporary = restore_setup("v0_6/setup")?;
+    let dir = temporary.path();
+    let parts = ["0.0.0.0:2222", "user:bob", "group:ops", "token:wiki-"];
+    prints(dir, "config show --config proxy-1.toml", &parts)?;
+    // Setup removes only a file whose checksum matches.
+    for entry in ["port 2222", "user group:ops", "site app.example.com"] {
+        let line = format!("setup {entry} --remove --dir . --dry-run");
+        prints(dir, &line, &["would remove"])?;
+    }
+    prints(dir, "config show --config a1.toml", &["a1/denied.txt"])?;
+    prints(dir, "setup deny proxy:proxy-3 --remove --dir .", &[])?;
+    let deny_list = fs::read_to_string(dir.join("state/a1/denied.txt"))?;
+    assert!(!deny_list.contains("proxy-3"), "{deny_list}");
+    Ok(())
+}
+
+#[test]
+fn the_files_of_config_init_are_valid() -> Result {
+    let temporary = restore_setup("v0_6/init")?;
+    let dir = temporary.path();
+    fs::create_dir(dir.join("conf.d"))?;
+    for (role, name) in [("proxy", "proxy-1"), ("agent", "a1")] {
+        prints(dir, &format!("certs issue {role} {name}"), &[])?;
+        let beside_keys = format!("certs/{role}.toml");
+        fs::rename(dir.join(format!("{role}.toml")), dir.join(&beside_keys))?;
+
+        let production = format!("production-{role}.toml");
+        let text = fs::read_to_string(dir.join(&production))?;
+        let text = text.replace("/var/lib/mesh", "state");
+        fs::write(dir.join(&production), text)?;
+
+        for file in [beside_keys, production] {
+            prints(dir, &format!("config check --config {file}"), &[])?;
+        }
+    }
+    Ok(())
+}
+
+/// Checks the state of a source and its follower, whose copy must have the `shared` parts. Returns the source's history.
+fn read_state_of_proxies(setup: &str, shared: &[&str]) -> Result<ProxyHistory> {
     // The digest covers the directory, which a restored copy changes.
-    let samples = Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures/v0_5/setup");
-    let source_dir = samples.join("state/proxy-1");
-    let follower_dir = samples.join("follower/state/proxy-2");
+    let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures");
+    let source_dir = fixtures.join(setup).join("state/proxy-1");
+    let follower_dir = fixtures.join(setup).join("follower/state/proxy-2");
     let read = |state_dir| SavedSnapshot::read(&SavedSnapshot::path(state_dir))?.context("no file");
     let source = read(&source_dir)?;
     let follower = read(&follower_dir)?;
@@ -169,18 +212,28 @@ fn the_snapshots_and_the_history_of_proxies_are_read() -> Result {
     let copy = follower.copy.context("no copy")?;
     assert_eq!(copy.digest_with(&deny), source.digest);
 
-    let temporary = restore_setup("v0_5/setup")?;
+    let temporary = restore_setup(setup)?;
     let dir = temporary.path();
     fs::write(dir.join("follower/state/proxy-2/denied.txt"), "")?;
     let bundle = "certs bundle proxy proxy-2 --proxy 127.0.0.1:7443 --output follower/state/proxy-2/proxy-2.join";
     prints(dir, bundle, &[])?;
-    let shared = ["wiki.example.com", "api.example.com", "group:ops"];
-    prints(dir, "config show --config follower/proxy-2.toml", &shared)?;
+    prints(dir, "config show --config follower/proxy-2.toml", shared)?;
 
     let history = ProxyHistory::read(&source_dir)?;
     assert_eq!(history.peers[0].name.as_str(), "proxy-2");
-    assert_eq!(history.peers[0].addresses, ["127.0.0.1:7444"]);
-    assert!(history.entrances.contains(&"api.example.com".to_owned()));
+    Ok(history)
+}
+
+#[test]
+fn the_snapshots_and_the_history_of_proxies_are_read() -> Result {
+    for (setup, site, peer) in [
+        ("v0_5/setup", "api.example.com", "127.0.0.1:7444"),
+        ("v0_6/setup", "app.example.com", "10.0.1.22:7443"),
+    ] {
+        let history = read_state_of_proxies(setup, &["wiki.example.com", site, "group:ops"])?;
+        assert_eq!(history.peers[0].addresses, [peer]);
+        assert!(history.entrances.contains(&site.to_owned()));
+    }
     Ok(())
 }
 

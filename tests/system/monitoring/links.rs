@@ -28,7 +28,7 @@ const FIRST_ALERTS: &[&str] = &[
     "MeshCertificatesRefused",
 ];
 
-/// The alerts that 0.1.0 to 0.5.0 have added.
+/// The alerts that 0.1.0 to 0.6.0 have added.
 const LATER_ALERTS: &[&str] = &[
     "MeshExpectedAgentMissing",
     "MeshHealthCheckFailing",
@@ -48,6 +48,7 @@ const LATER_ALERTS: &[&str] = &[
     "MeshDenialsUnsaved",
     "MeshSharedConfig",
     "MeshSignerMissing",
+    "MeshAgentOffline",
 ];
 
 fn page(name: &str) -> Result<String> {
