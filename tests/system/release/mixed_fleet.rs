@@ -1,4 +1,4 @@
-//! Runs the binary of an earlier release beside today's. All that an operator of the release relies on must keep working.
+//! Runs the binary of the last release beside today's. All that an operator of the release relies on must keep working.
 
 mod fleet;
 mod interfaces;
@@ -48,7 +48,7 @@ impl Version {
         Ok(self.run(dir, line)?.must()?.text())
     }
 
-    /// Returns the number in `--version`, such as `0.2.0`.
+    /// Returns the number in `--version`, such as `0.6.0`.
     fn number(self) -> Result<String> {
         let line = self.must(Path::new("."), "--version")?;
         let number = line.split_whitespace().nth(1);

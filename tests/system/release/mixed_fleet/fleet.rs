@@ -132,7 +132,10 @@ impl MixedVersions {
                 allow = ['{target}']
                 [[grant]]
                 who = ['user:alice']
-                may = ['admin', 'tunnel']
+                may = ['dial', 'admin', 'tunnel']
+                [[grant]]
+                who = ['user:bob', 'token:ci']
+                may = ['dial']
                 [[ingress]]
                 kind = 'http'
                 listen = '{http}'

@@ -22,12 +22,7 @@ fn a_released_proxy_refuses_a_login_of_single_sign_on() -> Result {
     proxy.wait_for_log("proxy started")?;
 
     let status = format!("status --proxy {address}");
-    let refusal = match Version::Released.number()?.as_str() {
-        // These releases have no single sign-on.
-        "0.1.0" | "0.2.0" | "0.3.0" => "certificate",
-        _ => "requires the right `read`",
-    };
-    laptop.mesh(&status, 1, refusal)?;
+    laptop.mesh(&status, 1, "requires the right `read`")?;
     // A certificate of the same authority with only a group is accepted.
     let bundle = format!("certs bundle user bob --group ops --dir . --proxy {address}");
     laptop.write("bob.join", &Version::Current.must(dir, &bundle)?)?;
