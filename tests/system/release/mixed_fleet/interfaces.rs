@@ -99,6 +99,12 @@ fn keys(path: &str, schema: &Value) -> Names {
     found
 }
 
+/// The defaults of the release that have changed. Each has a step under "Upgrading" in the changelog.
+const FORMER_DEFAULTS: [&str; 2] = [
+    ".proxy.read_needs_grant = false",
+    ".proxy.end_revoked = false",
+];
+
 /// Covers the defaults too, because `config show` prints every key.
 #[cfg_attr(feature = "release", test)]
 fn released_config_files_yield_the_same_values() -> Result {
@@ -142,6 +148,7 @@ fn released_config_files_yield_the_same_values() -> Result {
         // These depend on the memory limit.
         let budgets = [".quic.buffer_bytes_max =", ".quic.stream_window ="];
         released.retain(|value| !budgets.iter().any(|key| value.starts_with(key)));
+        released.retain(|value| !FORMER_DEFAULTS.contains(&value.as_str()));
         changed.extend(lost(&config, &released, &shown(Current, dir, &config)?));
     }
     ensure!(changed.is_empty(), "changed: {changed:#?}");
