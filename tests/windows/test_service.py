@@ -198,7 +198,7 @@ class Service(ServiceCase):
         targets.assert_port_echoes(self.port_to(last))
         self.assert_logged(last)
         files = sorted(self.log.parent.iterdir())
-        self.assertEqual([file.name for file in files], ["mesh.log", "mesh.log.1"])
+        self.assertEqual([file.name for file in files], ["mesh.log", "mesh.log.overflow"])
         self.assertLessEqual(max(file.stat().st_size for file in files), 64 << 10)
         self.assertNotIn("agent started", "".join(file.read_text() for file in files))
 

@@ -32,9 +32,9 @@ settings! {
         ///
         /// The node creates the file and its directory, for its own account alone.
         file: Option<PathBuf> = None => file().optional().example(r#""mesh.log""#),
-        /// The size at which the file is renamed to `FILE.1`.
+        /// The size at which the file is renamed to `FILE.overflow`.
         ///
-        /// That replaces the previous `FILE.1`, so the log takes at most twice this size.
+        /// That replaces the previous `FILE.overflow`, so the log takes at most twice this size.
         file_size_max: u64 = LOG_FILE_BYTES_DEFAULT => size(64 * KIB..=GIB),
     }
 }

@@ -3,45 +3,21 @@
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
-use std::time::SystemTime;
 
-/// The suffix of the older file.
-const OLDER: &str = ".1";
+/// The suffix of the older file. logrotate appends numbers or dates, so it neither creates nor removes this name, and
+/// its usual pattern `*.log` does not match it.
+const OLDER: &str = ".overflow";
 
-/// Replaces [`OLDER`] if another program keeps its archives under numbered names.
-const OVERFLOW: &str = ".overflow";
-
-/// Appends to a file. When that is full, it becomes `FILE.1`, and a new one begins.
+/// Appends to a file. When that is full, it becomes `FILE.overflow`, and a new one begins.
 ///
 /// Each write adds all its bytes or none, and the write after a failure tries everything again. Other programs may
-/// move, delete or empty the file. If one of them keeps numbered archives, as logrotate does, a full file becomes
-/// `FILE.overflow` instead.
+/// move, delete or empty the file.
 #[derive(Debug)]
 pub struct LogFile {
     path: PathBuf,
     bytes_max: u64,
     /// The open file and its size.
     open: Option<(File, u64)>,
-    /// `FILE.1` as the first write found it, or as the last rotation to it left it. `None` before the first write.
-    known_older: Option<FileVersion>,
-}
-
-/// Distinguishes the files that have had the same name. The default is the version of a missing file.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-struct FileVersion {
-    bytes: u64,
-    modified: Option<SystemTime>,
-}
-
-impl FileVersion {
-    fn of(path: &Path) -> Self {
-        fs::metadata(path)
-            .map(|found| Self {
-                bytes: found.len(),
-                modified: found.modified().ok(),
-            })
-            .unwrap_or_default()
-    }
 }
 
 impl LogFile {
@@ -52,7 +28,6 @@ impl LogFile {
             path,
             bytes_max,
             open: None,
-            known_older: None,
         }
     }
 
@@ -83,32 +58,10 @@ impl LogFile {
         Ok(file.metadata()?.permissions() == old.permissions())
     }
 
-    fn with_suffix(&self, suffix: &str) -> PathBuf {
-        let mut path = self.path.clone();
-        path.as_mut_os_string().push(suffix);
-        path
-    }
-
-    /// Whether another program has written `FILE.1` since the first write, or other files show that one does so.
-    fn has_foreign_archives(&self) -> bool {
-        let older = FileVersion::of(&self.with_suffix(OLDER));
-        // An operator who empties the file to free the disk has not made an archive.
-        let is_replaced = older.bytes > 0 && Some(older) != self.known_older;
-        let signs = [".2", ".2.gz", ".2.bz2", ".2.xz", ".2.zst", OVERFLOW];
-        is_replaced || signs.iter().any(|suffix| self.with_suffix(suffix).exists())
-    }
-
-    fn rotate(&mut self) -> io::Result<()> {
-        if self.has_foreign_archives() {
-            return self.move_lines_to(&self.with_suffix(OVERFLOW));
-        }
-        let older = self.with_suffix(OLDER);
-        let moved = self.move_lines_to(&older);
-        self.known_older = Some(FileVersion::of(&older));
-        moved
-    }
-
-    fn move_lines_to(&self, older: &Path) -> io::Result<()> {
+    fn rotate(&self) -> io::Result<()> {
+        let mut older = self.path.clone();
+        older.as_mut_os_string().push(OLDER);
+        let older = older.as_path();
         if fs::rename(&self.path, older).is_ok() {
             // After an error, as on a full disk, a copy would fail too, and the older lines would be lost.
             let has_lost_group = matches!(self.create_like(older), Ok(false));
@@ -131,9 +84,6 @@ impl Write for LogFile {
         let added = lines.len() as u64;
         if added > self.bytes_max {
             return Err(ErrorKind::FileTooLarge.into());
-        }
-        if self.known_older.is_none() {
-            self.known_older = Some(FileVersion::of(&self.with_suffix(OLDER)));
         }
         let is_unchanged = |size| fs::metadata(&self.path).is_ok_and(|found| found.len() == size);
         let (mut file, mut size) = match self.open.take() {
@@ -200,7 +150,7 @@ mod tests {
         write(&mut LogFile::new(path.clone(), 4), &["a\n", "b\n", "c\n"]);
         // The size of the file counts after a restart.
         write(&mut LogFile::new(path.clone(), 4), &["d\n", "e\n"]);
-        let older = dir.path().join("log/mesh.log.1");
+        let older = dir.path().join("log/mesh.log.overflow");
         assert_eq!([read(&older), read(&path)], ["c\nd\n", "e\n"]);
         assert_eq!(fs::read_dir(dir.path().join("log")).unwrap().count(), 2);
         for file in [path, older] {
@@ -212,19 +162,13 @@ mod tests {
     fn the_archives_of_another_program_are_kept() {
         let dir = tempfile::tempdir().unwrap();
         let file = |name: &str| dir.path().join(name);
+        // Nothing shows who has written this file before the start.
+        fs::write(file("log.1"), "a\n").unwrap();
         let mut log = LogFile::new(file("log"), 4);
-        write(&mut log, &["a\n"]);
-        fs::rename(file("log"), file("log.1")).unwrap();
         write(&mut log, &["b\n", "c\n", "d\n", "e\n", "f\n"]);
-        let contents = || ["log.1", "log.overflow", "log"].map(|name| read(file(name)));
-        assert_eq!(contents(), ["a\n", "d\ne\n", "f\n"]);
+        let contents = ["log.1", "log.overflow", "log"].map(|name| read(file(name)));
+        assert_eq!(contents, ["a\n", "d\ne\n", "f\n"]);
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 3);
-
-        // After a restart, only the second archive shows that `log.1` is not the node's own.
-        fs::remove_file(file("log.overflow")).unwrap();
-        fs::write(file("log.2.gz"), "").unwrap();
-        write(&mut LogFile::new(file("log"), 4), &["g\n", "h\n"]);
-        assert_eq!(contents(), ["a\n", "f\ng\n", "h\n"]);
     }
 
     #[test]
@@ -248,7 +192,7 @@ mod tests {
     #[test]
     fn the_file_stays_bounded_if_it_cannot_be_renamed() {
         let dir = tempfile::tempdir().unwrap();
-        fs::create_dir(dir.path().join("log.1")).unwrap();
+        fs::create_dir(dir.path().join("log.overflow")).unwrap();
         let mut log = LogFile::new(dir.path().join("log"), 4);
         write(&mut log, &["a\n", "b\n", "c\n"]);
         assert!(log.write_all(b"too long\n").is_err());
