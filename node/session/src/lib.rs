@@ -22,7 +22,7 @@
 //! | `empty_dirs.rs` | the `emptyDir` volumes of a pod |
 //! | `service_links.rs` | names in place of the cluster addresses that do not lead to the agent |
 //! | `kube_api/` | the Kubernetes API for in-cluster clients, as the user |
-//! | `volume/` | mounts volumes with sshfs, and relays its requests |
+//! | `volume/` | mounts volumes with FUSE, and relays their requests |
 //! | `isolation.rs` | selects the mode, owns its processes, and names missing requirements |
 //! | `namespace/` | the mode "network namespace" |
 //! | `host_names/` | the mode "host" |

@@ -59,20 +59,18 @@ pub fn child(
     Ok(command)
 }
 
-/// Arguments of the hidden verb `launch`.
+/// The arguments that tie a child to its session.
 #[derive(Debug, clap::Args)]
-pub struct Launch {
+pub(super) struct Parent {
     #[arg(long)]
     parent: i32,
     #[arg(long)]
     pub(super) join: Option<u32>,
-    pub program: OsString,
-    arguments: Vec<OsString>,
 }
 
-impl Launch {
-    /// Prepares this process, which must have one thread.
-    pub fn prepare(&self) -> Result<()> {
+impl Parent {
+    /// Joins the namespaces, and makes this process end with its parent. It must have one thread.
+    pub(super) fn attach(&self) -> Result<()> {
         if let Some(pid) = self.join
             && !shares_network(pid)
         {
@@ -93,6 +91,22 @@ impl Launch {
             "the session has ended"
         );
         Ok(())
+    }
+}
+
+/// Arguments of the hidden verb `launch`.
+#[derive(Debug, clap::Args)]
+pub struct Launch {
+    #[command(flatten)]
+    parent: Parent,
+    pub program: OsString,
+    arguments: Vec<OsString>,
+}
+
+impl Launch {
+    /// Prepares this process, which must have one thread.
+    pub fn prepare(&self) -> Result<()> {
+        self.parent.attach()
     }
 
     /// Replaces this process with the program.

@@ -1,10 +1,19 @@
 //! The mounted volumes of a session.
 //!
+//! For each mount, a child process implements the file system, and turns the kernel's requests into SFTP. The session
+//! relays that to the agent, over one connection after another.
+//!
 //! The session's process must never access a path in one of them: its only thread would wait for itself.
 
+mod attributes;
+mod client;
+mod file_system;
+mod fuse;
+mod inodes;
 mod mount;
+mod open_file;
 mod relay;
-mod sshfs;
+mod server;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -24,9 +33,9 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use self::mount::{MountPoint, RemoteMount};
-pub use self::sshfs::LaunchSshfs;
-pub(crate) use self::sshfs::problem;
-pub(super) use self::sshfs::unmount;
+pub use self::server::ServeVolume;
+pub(crate) use self::server::problem;
+pub(super) use self::server::unmount;
 use super::api::WorkloadApi;
 use super::files;
 use super::isolation::Mode;
@@ -36,7 +45,7 @@ use super::undo_journal::{Change, SessionDir};
 /// The most mounts of a session.
 const MOUNTS_MAX: usize = 2 * VOLUMES_MAX;
 
-/// The longest wait for the agent, and for sshfs.
+/// The longest wait for the agent, and for the mount.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The longest wait until a mount has ended.
@@ -233,15 +242,16 @@ impl SessionVolumes {
             volume: info.clone(),
             source,
             join,
-            log: directory.path.join("sshfs.log"),
+            log: directory.path.join("volume.log"),
         };
-        let (sshfs, stop) = (point.start(false).await?, CancellationToken::new());
+        let server = point.start().await?;
+        let stop = CancellationToken::new();
         let mut mount = LocalMount {
             info,
             stop: stop.clone(),
             task: Tasks::new("volume"),
         };
-        mount.task.spawn(Box::pin(point.run(sshfs, remote, stop)));
+        mount.task.spawn(Box::pin(point.run(server, remote, stop)));
         self.mounts.push(mount);
         match namespaces {
             // Commands must not start before the kernel has fetched the owner of the mount's top.

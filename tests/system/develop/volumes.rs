@@ -1,4 +1,4 @@
-//! Volumes, with sshfs and the programs that developers use on files.
+//! Volumes, with the programs that developers use on files.
 
 use mesh_harness::Result;
 
@@ -199,7 +199,7 @@ fn outside_mounts_end_with_the_session() -> Result {
     for end in [
         "kill PID",
         "kill -9 PID",
-        "kill -STOP PID; kill -9 $(pgrep -P PID sshfs) PID",
+        "kill -STOP PID; kill -9 $(pgrep -P PID -f serve-volume) PID",
     ] {
         let mut session = office.session(DEV)?;
         let script = "mesh session mount data 'my mounts/a,b' --write >&2; cd my*/a,b; cp dir/file copy; cat copy";
@@ -247,12 +247,12 @@ fn containers_mount_volumes_if_they_can() -> Result {
     session.signal("TERM")?;
     session.wait()?;
     assert_eq!(laptop.snapshot()?, before);
-    laptop.sh(ROOT, "rm /usr/bin/sshfs")?;
+    laptop.sh(ROOT, "mount -o remount,bind,nodev /dev/fuse")?;
     laptop.exits(
         ROOT,
         &in_session("test ! -e /var/lib/web"),
         0,
-        "volume data (sshfs is not installed",
+        "volume data (cannot open /dev/fuse",
     )
 }
 
@@ -319,37 +319,121 @@ print('reading', flush=True); print(mapped[-8:])""#;
 }
 
 #[test]
-fn failed_read_is_an_error_and_the_volume_returns() -> Result {
+fn failed_read_is_an_error_of_its_file_alone() -> Result {
     // Reading this file fails at the agent, although it has a size.
     let office = office("touch broken; mount --bind /sys/class/net/lo/speed broken")?;
-    // The first dead mount stays below the current one.
-    let script = "cd /; for n in 1 2 3; do if cat /var/lib/web/broken; then exit 9; fi; eventually touch /var/lib/web/new; done
-        cat /var/lib/web/dir/file; grep -c ^mesh-data /proc/mounts";
-    assert_eq!(office.laptop.sh(DEV, &writing(script))?, "content\n2");
+    let script =
+        "exec 3<dir/file; cat broken 2>&1 | grep -c 'Input/output error'; touch new; cat <&3";
+    assert_eq!(office.laptop.sh(DEV, &writing(script))?, "1\ncontent");
     Ok(())
 }
 
 #[test]
 fn failed_outside_mount_accepts_no_write() -> Result {
-    let office = office("touch broken; mount --bind /sys/class/net/lo/speed broken")?;
+    let office = office("")?;
     let laptop = &office.laptop;
     laptop.sh(ROOT, "mkdir -p /run/mount")?;
     let mut session = office.session(DEV)?;
-    let kill = format!("kill -9 $(pgrep -n -P {} sshfs)", session.id());
-    for (failure, why) in [
-        ("! cat m/broken", "a read failed"),
-        (kill.as_str(), "sshfs has exited"),
-    ] {
-        laptop.sh(DEV, "mesh session mount data m --write; touch m/new")?;
-        laptop.sh(DEV, failure)?;
-        session.wait_for_log(&format!("volume data: {why}, so it rejects all operations"))?;
-        laptop.exits(DEV, "touch m/lost", 1, "not connected")?;
-        laptop.exits(ROOT, "touch /home/dev/m/lost", 1, "cannot touch")?;
-        assert_eq!(
-            laptop.sh(DEV, "mesh session mount data m --stop; ls m")?,
-            "unmounted /home/dev/m"
-        );
-    }
+    laptop.sh(DEV, "mesh session mount data m --write; touch m/new")?;
+    let kill = format!("kill -9 $(pgrep -n -P {} -f serve-volume)", session.id());
+    laptop.sh(DEV, &kill)?;
+    session.wait_for_log("volume data: its process has exited, so it rejects all operations")?;
+    laptop.exits(DEV, "touch m/lost", 1, "not connected")?;
+    laptop.exits(ROOT, "touch /home/dev/m/lost", 1, "cannot touch")?;
+    assert_eq!(
+        laptop.sh(DEV, "mesh session mount data m --stop; ls m")?,
+        "unmounted /home/dev/m"
+    );
+    Ok(())
+}
+
+/// Makes `versions.py` available as `/shared/versions.py`.
+fn share_reader(office: &Office) -> Result {
+    let path = office.shared.dir().join("versions.py");
+    std::fs::write(path, include_str!("versions.py"))?;
+    office.laptop.sh(ROOT, "chmod a+r /shared/versions.py")?;
+    Ok(())
+}
+
+#[test]
+fn each_reader_keeps_its_version() -> Result {
+    // All versions have the same times. The links are those of a ConfigMap.
+    let fill = "fill() { head -c $2 /dev/zero | tr '\\0' $1 >$3; touch -d @1 $3; }";
+    let mut office = office(&format!(
+        "{fill}; mkdir ..1; ln -s ..1 ..data
+        for name in same shorter longer; do fill a 1M $name; fill a 1M ..1/$name; ln -s ..data/$name $name.link; done"
+    ))?;
+    share_reader(&office)?;
+    let script = "python3 /shared/versions.py both same=1048576 shorter=1000 longer=2097152 \
+        same.link=1048576 shorter.link=1000 longer.link=2097152";
+    let mut command = office.laptop.start(DEV, &writing(script), "opened")?;
+    office.remote.sh(
+        ROOT,
+        &format!(
+            "{fill}; cd /srv/data; mkdir ..2
+            for file in same:1M shorter:1000 longer:2M; do
+                fill b ${{file#*:}} new; mv new ${{file%:*}}; fill b ${{file#*:}} ..2/${{file%:*}}
+            done
+            ln -s ..2 ..new; mv -T ..new ..data; rm -r ..1"
+        ),
+    )?;
+    // The versions also outlast the connection on which they were opened.
+    let _next = office
+        .remote
+        .start(ROOT, "mesh --config /shared/p2.toml", "proxy started")?;
+    office.agent.wait_for_logs("connected to a proxy", 2)?;
+    office.proxy.signal("TERM")?;
+    assert!(office.proxy.wait()?.success());
+    office.remote.sh(ROOT, "touch /shared/replaced")?;
+    assert!(command.wait()?.success(), "{}", command.log());
+    Ok(())
+}
+
+#[test]
+fn concurrent_readers_get_whole_versions() -> Result {
+    let office = office("")?;
+    share_reader(&office)?;
+    let workload = r#"python3 -c "
+import itertools, os, time
+os.chdir('/srv/data')
+for version in itertools.cycle(range(256)):
+    with open('new', 'wb') as file: file.write(bytes([version]) * (100_000 * (version % 3 + 1)))
+    os.rename('new', 'state')
+    if version == 0: print('replacing', flush=True)
+    time.sleep(0.01)""#;
+    let _workload = office.remote.start(ROOT, workload, "replacing")?;
+    let script = "seq 4 | xargs -n 1 -P 4 python3 /shared/versions.py many";
+    office.laptop.sh(DEV, &writing(script))?;
+    Ok(())
+}
+
+#[test]
+fn growing_file_is_followed_through_a_rotation() -> Result {
+    let office = office("echo first >log")?;
+    let mut by_handle = office.laptop.start(DEV, &writing("tail -f log"), "first")?;
+    let mut by_name = office.laptop.start(DEV, &writing("tail -F log"), "first")?;
+    office.remote.sh(ROOT, "echo second >>/srv/data/log")?;
+    by_handle.wait_for_log("second")?;
+    by_name.wait_for_log("second")?;
+    let rotate = "cd /srv/data; mv log log.1; echo third >log";
+    office.remote.sh(ROOT, rotate)?;
+    by_name.wait_for_log("third")?;
+    office.remote.sh(ROOT, "echo late >>/srv/data/log.1")?;
+    by_handle.wait_for_log("late")?;
+    assert!(!by_handle.log().contains("third"), "{}", by_handle.log());
+    Ok(())
+}
+
+#[test]
+fn programs_share_the_locks_of_an_open_file() -> Result {
+    let office = office("")?;
+    let script =
+        "exec 3<dir/file; flock 3; echo more >>dir/file; flock -n dir/file true || echo locked
+        rm dir/file; ls -A dir; cat /dev/fd/3";
+    assert_eq!(
+        office.laptop.sh(DEV, &writing(script))?,
+        "locked\ncontent\nmore"
+    );
     Ok(())
 }
 

@@ -22,7 +22,7 @@ use clap::{Args, Subcommand};
 use mesh_session::host_names;
 use mesh_session::namespace::init;
 use mesh_session::processes::Launch;
-use mesh_session::volume::LaunchSshfs;
+use mesh_session::volume::ServeVolume;
 
 use crate::process::runtime::block_on_with_grace;
 use crate::terminal::error::CliError;
@@ -99,9 +99,9 @@ enum SessionVerb {
     /// Internal: starts a program of a session.
     #[command(hide = true)]
     Launch(Launch),
-    /// Internal: starts sshfs for a volume.
+    /// Internal: serves the mount of a volume.
     #[command(hide = true)]
-    LaunchSshfs(LaunchSshfs),
+    ServeVolume(ServeVolume),
 }
 
 /// Runs a verb. No other thread may exist yet, because the kernel lets only a single one change its user namespace.
@@ -130,7 +130,10 @@ pub(crate) fn run(args: &SessionArgs) -> Result<(), CliError> {
         SessionVerb::HostNames => {
             block_on(async { host_names::root::serve(start::SessionSignals::new()?.next()).await })
         }
-        SessionVerb::LaunchSshfs(launch) => launch.exec().map(drop).map_err(into_cli_error),
+        SessionVerb::ServeVolume(volume) => {
+            volume.prepare().map_err(into_cli_error)?;
+            block_on(volume.run())
+        }
         SessionVerb::Launch(launch) => exec::exit(exec::launch(launch).map_err(into_cli_error)),
     }
 }

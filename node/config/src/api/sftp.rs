@@ -5,13 +5,16 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Component, Path};
 
 use bytes::{Buf as _, Bytes, BytesMut};
-use russh_sftp::protocol::{Packet, StatusCode};
+use russh_sftp::protocol::{FileAttributes, Packet, StatusCode};
 
 /// The protocol to which the request of a volume is upgraded.
 pub const UPGRADE: &str = "sftp";
 
 /// An empty packet, by which the agent shows that it is reachable. It is not part of SFTP.
 pub const HEARTBEAT: &[u8] = &[0; 4];
+
+/// The extension that renames and replaces. It has the arguments of `hardlink@openssh.com`.
+pub const RENAME: &str = "posix-rename@openssh.com";
 
 /// The most open files and directories of one mount.
 pub const HANDLES_MAX: usize = 1024;
@@ -28,7 +31,7 @@ const HANDLE: u8 = 102;
 const READ: u8 = 5;
 const DATA: u8 = 103;
 
-/// The longest target of a link, in bytes. sshfs would cut a longer one.
+/// The longest target of a link, in bytes. Linux accepts no longer one.
 const TARGET_BYTES_MAX: usize = 4095;
 
 /// A status other than success.
@@ -43,7 +46,7 @@ impl SftpError {
     pub const EOF: Self = Self::Status(StatusCode::Eof);
     pub const BAD_MESSAGE: Self = Self::Status(StatusCode::BadMessage);
 
-    /// sshfs reports `Failure` of a rename as `EXDEV`, at which programs copy instead. No other error may cause that.
+    /// A session reports `Failure` of a rename as `EXDEV`, at which programs copy instead. No other error may cause that.
     pub fn of_rename(error: io::Error) -> Self {
         let crosses_devices = error.kind() == ErrorKind::CrossesDevices;
         let error = Self::from(error);
@@ -56,7 +59,7 @@ impl SftpError {
     pub fn response(self, id: u32) -> Bytes {
         match self {
             Self::Status(code) => encode(Packet::error(id, code)),
-            // sshfs returns EIO only for a code that SFTP 3, and therefore russh-sftp, does not define.
+            // A session returns EIO for a code that SFTP 3, and therefore russh-sftp, does not define.
             Self::Io => {
                 let mut bytes = BytesMut::from(encode(Packet::error(id, StatusCode::Failure)));
                 bytes[9..13].copy_from_slice(&255_u32.to_be_bytes());
@@ -72,7 +75,7 @@ impl From<io::Error> for SftpError {
         match error.kind() {
             ErrorKind::NotFound | ErrorKind::NotADirectory => Self::Status(StatusCode::NoSuchFile),
             ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem => Self::DENIED,
-            // sshfs derives the error from the operation.
+            // The session derives the error from the operation.
             ErrorKind::AlreadyExists
             | ErrorKind::DirectoryNotEmpty
             | ErrorKind::IsADirectory
@@ -118,10 +121,11 @@ impl RawPacket {
         self.bytes[4] == READ
     }
 
-    /// Returns whether this response to a read has data, or reports the end of the file.
-    pub fn is_data_or_eof(&self) -> bool {
-        self.bytes[4] == DATA
-            || matches!(self.decode(), Ok(Packet::Status(status)) if status.status_code == StatusCode::Eof)
+    /// Returns the data of this response to a read, without copying it.
+    pub fn data(&self) -> Option<Bytes> {
+        let mut rest = self.bytes.get(9..).filter(|_| self.bytes[4] == DATA)?;
+        let length = rest.try_get_u32().ok()?;
+        (rest.len() == length as usize).then(|| self.bytes.slice_ref(rest))
     }
 
     /// Returns the handle that this response contains.
@@ -142,6 +146,18 @@ impl RawPacket {
 pub fn encode(packet: Packet) -> Bytes {
     // Only a packet of 4 GiB cannot be encoded.
     Bytes::try_from(packet).unwrap_or_default()
+}
+
+/// Stores the number that distinguishes a file from those that replace it. SFTP 3 has no field for that, and volumes
+/// do not use those of the owner.
+pub fn set_file_id(attributes: &mut FileAttributes, id: u64) {
+    attributes.uid = Some((id >> 32) as u32);
+    attributes.gid = Some(id as u32);
+}
+
+/// Returns the number from [`set_file_id`].
+pub fn file_id(attributes: &FileAttributes) -> Option<u64> {
+    Some((u64::from(attributes.uid?) << 32) | u64::from(attributes.gid?))
 }
 
 /// Returns a path as text. russh-sftp replaces bytes that are not UTF-8, so a path with the replacement character could
@@ -190,6 +206,9 @@ fuzz_target!(
         while let Ok(Some(packet)) = RawPacket::split_from(&mut buffer) {
             assert!(data[..data.len() - buffer.len()].ends_with(&packet.bytes));
             assert!(packet.bytes[5..].starts_with(&packet.id.to_be_bytes()));
+            if let Some(data) = packet.data() {
+                assert_eq!(data.len() + 13, packet.bytes.len());
+            }
             if let Ok(Packet::Close(close)) = packet.decode() {
                 assert_eq!(close.id, packet.id);
                 assert!(packet.closed_handle().is_some());

@@ -1,8 +1,7 @@
-//! Relays SFTP between sshfs and the agent. sshfs never sees a connection end, so its mount, the working directories
-//! in it and its open files outlast each one.
+//! Relays SFTP between the file system of a mount and the agent. The file system never sees a connection end, so its
+//! mount, the working directories in it and its open files outlast each one.
 //!
-//! sshfs reports a failed read to programs as the end of the file, or as zeros. So it never gets one: reads wait for the
-//! agent, and if they cannot succeed, the relay ends, and its owner kills sshfs.
+//! Reads wait longer for the agent than other requests, because a failed read of a mapped file kills the program.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -27,7 +26,7 @@ use super::VolumeContext;
 use crate::api::ApiFailure;
 use crate::intercept::WorkloadStream;
 
-/// The number of unanswered requests at which sshfs has to wait. Each has about 32 KiB at most.
+/// The number of unanswered requests at which the file system has to wait. Each has about 64 KiB at most.
 const PENDING_MAX: usize = 128;
 
 /// The time without a byte from the agent after which requests fail. The agent sends a heartbeat each second.
@@ -39,31 +38,31 @@ const RENEWAL_MAX: Duration = Duration::from_secs(10);
 /// The longest wait for the next response of a reachable agent, whose file system may be stuck.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
-pub(super) const BACKOFF_FIRST: Duration = Duration::from_millis(100);
-pub(super) const BACKOFF_MAX: Duration = Duration::from_secs(2);
+const BACKOFF_FIRST: Duration = Duration::from_millis(100);
+const BACKOFF_MAX: Duration = Duration::from_secs(2);
 
 /// Longer, because the agent logs each refusal.
-pub(super) const REFUSED_BACKOFF_MAX: Duration = Duration::from_secs(60);
+const REFUSED_BACKOFF_MAX: Duration = Duration::from_secs(60);
 
 pub(super) struct SftpRelay {
-    sshfs: UnixStream,
+    local: UnixStream,
     input: BytesMut,
     /// The unanswered requests, in order.
     pending: VecDeque<RawPacket>,
-    /// Kept for the next connection, or the agent would keep their files open. sshfs does not wait for them.
+    /// Kept for the next connection, or the agent would keep their files open. The file system does not wait for them.
     closes: Vec<RawPacket>,
     /// The time from which requests fail instead of waiting for the agent.
     fail_at: Instant,
-    /// The time at which the pending reads count as failed.
+    /// The same for reads.
     reads_fail_at: Option<Instant>,
     /// Whether the agent has refused the last connection.
     is_refused: bool,
 }
 
 impl SftpRelay {
-    pub(super) fn new(sshfs: UnixStream) -> Self {
+    pub(super) fn new(local: UnixStream) -> Self {
         Self {
-            sshfs,
+            local,
             input: BytesMut::new(),
             pending: VecDeque::new(),
             closes: Vec::new(),
@@ -73,15 +72,9 @@ impl SftpRelay {
         }
     }
 
-    /// Returns whether [`Self::run`] has ended because of a read. sshfs must then be killed before this is dropped.
-    pub(super) fn has_failed_read(&self) -> bool {
-        self.reads_fail_at
-            .is_some_and(|time| time <= Instant::now())
-    }
-
-    /// Waits for bytes from sshfs, which sends the first ones when it has mounted the volume. Cancel-safe.
+    /// Waits for bytes from the file system, which sends the first ones when it has mounted the volume. Cancel-safe.
     pub(super) async fn receive(&mut self) -> io::Result<()> {
-        if self.sshfs.read_buf(&mut self.input).await? == 0 {
+        if self.local.read_buf(&mut self.input).await? == 0 {
             return Err(ErrorKind::UnexpectedEof.into());
         }
         while let Some(request) = RawPacket::split_from(&mut self.input)? {
@@ -90,7 +83,7 @@ impl SftpRelay {
         Ok(())
     }
 
-    /// Runs until sshfs has exited, or a read has failed.
+    /// Runs until the file system has exited.
     pub(super) async fn run(
         &mut self,
         context: &VolumeContext,
@@ -107,9 +100,6 @@ impl SftpRelay {
             {
                 self.fail_at = Instant::now() + RENEWAL_MAX;
             } else {
-                if self.has_failed_read() {
-                    return Err(ErrorKind::TimedOut.into());
-                }
                 // The agent may have executed a change, so it cannot be repeated.
                 if !self.pending.iter().all(is_repeatable) {
                     self.fail_pending().await?;
@@ -135,9 +125,7 @@ impl SftpRelay {
             if sent == 0 {
                 progress_at = Instant::now();
             } else if progress_at.elapsed() > RESPONSE_TIMEOUT {
-                if self.pending.iter().any(RawPacket::is_read) {
-                    self.reads_fail_at = Some(Instant::now());
-                }
+                self.fail_reads().await?;
                 self.fail_pending().await?;
                 return Err(ErrorKind::TimedOut.into());
             }
@@ -183,6 +171,9 @@ impl SftpRelay {
             self.deliver(&response).await?;
             *progress_at = Instant::now();
         }
+        if self.pending.is_empty() {
+            self.reads_fail_at = None;
+        }
         self.fail_at = Instant::now() + SILENCE_MAX;
         Ok(())
     }
@@ -192,23 +183,17 @@ impl SftpRelay {
             .pending
             .pop_front_if(|request| request.id == response.id)
             .ok_or(ErrorKind::InvalidData)?;
-        if request.is_read() {
-            if !response.is_data_or_eof() {
-                self.reads_fail_at = Some(Instant::now());
-                return Err(ErrorKind::InvalidData.into());
-            }
-            self.reads_fail_at = None;
-        }
+        self.reads_fail_at = None;
         // A link from the agent must not lead to the developer's own files.
         if let Ok(Packet::ReadLink(link)) = request.decode()
             && !is_safe_link(&link.path, response)
         {
             return self
-                .sshfs
+                .local
                 .write_all(&SftpError::DENIED.response(request.id))
                 .await;
         }
-        self.sshfs.write_all(&response.bytes).await
+        self.local.write_all(&response.bytes).await
     }
 
     async fn reconnect(
@@ -262,11 +247,24 @@ impl SftpRelay {
             }
             tokio::select! {
                 output = &mut work => return Ok(output),
-                () = mesh_io::tasks::sleep_until(self.reads_fail_at) => return Err(ErrorKind::TimedOut.into()),
+                () = mesh_io::tasks::sleep_until(self.reads_fail_at), if reads > 0 => self.fail_reads().await?,
                 () = sleep_until(fail_at), if pending > reads => self.fail_pending().await?,
                 received = self.receive(), if pending < PENDING_MAX => received?,
             }
         }
+    }
+
+    async fn fail_reads(&mut self) -> io::Result<()> {
+        for request in std::mem::take(&mut self.pending) {
+            if request.is_read() {
+                self.local
+                    .write_all(&SftpError::Io.response(request.id))
+                    .await?;
+            } else {
+                self.pending.push_back(request);
+            }
+        }
+        Ok(())
     }
 
     /// Fails all requests but reads.
@@ -279,7 +277,7 @@ impl SftpRelay {
             {
                 self.closes.push(request);
             } else {
-                self.sshfs
+                self.local
                     .write_all(&SftpError::Io.response(request.id))
                     .await?;
             }
@@ -314,12 +312,12 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn links_to_local_files_never_reach_sshfs() {
-        let (near, mut sshfs) = UnixStream::pair().unwrap();
+    async fn links_to_local_files_never_reach_the_kernel() {
+        let (near, mut local) = UnixStream::pair().unwrap();
         let (mut socket, mut agent) = mesh_io::net::pipe::pair();
         let mut relay = SftpRelay::new(near);
         for id in 1..=3 {
-            sshfs
+            local
                 .write_all(&encode(Packet::ReadLink(ReadLink {
                     id,
                     path: "/dir/link".into(),
@@ -345,7 +343,7 @@ mod tests {
         assert_eq!(error.kind(), ErrorKind::InvalidData);
         drop(relay);
         let mut received = Vec::new();
-        sshfs.read_to_end(&mut received).await.unwrap();
+        local.read_to_end(&mut received).await.unwrap();
         assert_eq!(
             received,
             [link(1, "../file"), SftpError::DENIED.response(2)].concat()

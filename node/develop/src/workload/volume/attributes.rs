@@ -8,7 +8,7 @@ use std::path::Path;
 use std::time::UNIX_EPOCH;
 
 use cap_std::fs::{Dir, DirBuilder, DirBuilderExt as _, Metadata, MetadataExt as _};
-use mesh_config::api::sftp::SftpError;
+use mesh_config::api::sftp::{SftpError, set_file_id};
 use nix::sys::stat::{UtimensatFlags, utimensat};
 use nix::sys::time::TimeSpec;
 use russh_sftp::protocol::{FileAttributes, OpenFlags};
@@ -24,13 +24,17 @@ const STICKY: u32 = 0o1000;
 pub(super) fn describe(file: &Metadata, path: Option<&Path>) -> FileAttributes {
     let time = |seconds: i64| Some(u32::try_from(seconds.max(0)).unwrap_or(u32::MAX));
     let hidden = if path.is_some_and(is_top) { 0o077 } else { 0 };
-    FileAttributes {
+    let mut attributes = FileAttributes {
         size: Some(file.len()),
         permissions: Some(file.mode() & !hidden),
         atime: time(file.atime()),
         mtime: time(file.mtime()),
         ..FileAttributes::default()
+    };
+    if file.is_file() {
+        set_file_id(&mut attributes, file.ino() ^ file.dev().rotate_left(32));
     }
+    attributes
 }
 
 /// Returns the requested mode, without the bits for set-uid, set-gid and sticky.

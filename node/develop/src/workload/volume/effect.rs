@@ -2,11 +2,11 @@
 
 use std::path::PathBuf;
 
-use mesh_config::api::sftp::relative;
+use mesh_config::api::sftp::{RENAME, relative};
 use russh_sftp::extensions::{HARDLINK, HardlinkExtension};
 use russh_sftp::protocol::{OpenFlags, Packet};
 
-use super::files::{RENAME, arguments};
+use super::files::arguments;
 
 pub(super) enum Effect {
     /// Reads the attributes of an entry, or its target.

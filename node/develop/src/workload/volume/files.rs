@@ -12,7 +12,7 @@ use bytes::Bytes;
 use cap_std::fs::{Dir, Metadata, MetadataExt as _, OpenOptions, OpenOptionsExt as _};
 use mesh_config::VolumeConfig;
 use mesh_config::api::sftp::{
-    HANDLES_MAX, RawPacket, SftpError, encode, exact_text, relative, stays_inside,
+    HANDLES_MAX, RENAME, RawPacket, SftpError, encode, exact_text, relative, stays_inside,
 };
 use nix::fcntl::OFlag;
 use russh_sftp::extensions::{
@@ -30,9 +30,6 @@ use super::listing::Listing;
 use super::mount_guard::MountGuard;
 use super::open_paths::OpenPaths;
 use super::owner::Owners;
-
-/// This extension has the arguments of `HARDLINK`.
-pub(super) const RENAME: &str = "posix-rename@openssh.com";
 
 /// The most bytes of a file in one response. sshfs accepts packets of 128 KiB.
 const READ_BYTES_MAX: usize = 64 << 10;
@@ -192,7 +189,7 @@ impl VolumeFiles {
 
     #[expect(
         clippy::wildcard_enum_match_arm,
-        reason = "sshfs sends no other request"
+        reason = "sessions send no other request"
     )]
     fn change(&mut self, root: &Dir, request: Packet) -> Result<(), SftpError> {
         match request {
@@ -207,7 +204,7 @@ impl VolumeFiles {
                 attributes::create_directory(root, relative(&new.path)?, &new.attrs)?;
             }
             Packet::Symlink(new) => {
-                // sshfs uses the order of OpenSSH, which reverses that of the specification.
+                // Sessions use the order of OpenSSH, which reverses that of the specification.
                 let (target, link) = (Path::new(&new.linkpath), relative(&new.targetpath)?);
                 if !stays_inside(link, target) {
                     return Err(SftpError::DENIED);
@@ -381,7 +378,7 @@ pub(super) fn open_file(
 }
 
 /// Returns whether `git clone` is linking a file of one repository into another. It then compares their inode numbers,
-/// which always differ in sshfs, and fails. If the link is refused, it copies the file.
+/// which always differ in a mount, and fails. If the link is refused, it copies the file.
 fn is_link_of_git_clone(root: &Dir, old: &Path, new: &Path) -> bool {
     old.ancestors()
         .filter(|directory| directory.ends_with("objects"))
@@ -393,7 +390,7 @@ fn is_link_of_git_clone(root: &Dir, old: &Path, new: &Path) -> bool {
         })
 }
 
-/// Reads less than `length` only at the end of the file, as sshfs expects.
+/// Reads less than `length` only at the end of the file, as sessions expect.
 fn read(file: &File, offset: u64, length: usize) -> Result<Vec<u8>, SftpError> {
     let (mut data, mut filled) = (vec![0; length], 0);
     while filled < data.len() {

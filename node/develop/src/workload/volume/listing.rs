@@ -13,7 +13,7 @@ use super::attributes::describe;
 const PART_BYTES: usize = 64 << 10;
 
 /// The encoded size of an entry without its name, in bytes.
-const ENTRY_BYTES: usize = 32;
+const ENTRY_BYTES: usize = 40;
 
 pub(super) struct Listing(Box<dyn Iterator<Item = Result<Entry, SftpError>> + Send>);
 
@@ -54,8 +54,8 @@ impl Listing {
     }
 }
 
-/// `file` is `None` if it cannot be examined, like a mount whose server has failed. The entry then has no type, so sshfs
-/// does not cache its attributes.
+/// `file` is `None` if it cannot be examined, like a mount whose server has failed. The entry then has no type, so the
+/// session does not cache its attributes.
 fn entry(name: &str, file: Option<&Metadata>) -> Entry {
     let unknown = FileAttributes {
         permissions: Some(0),

@@ -1,7 +1,8 @@
 //! Remembers the path of each handle of a mount.
 //!
-//! The developer's kernel has one size for a path, also when the workload has replaced a file that is still open. It
-//! ends each read at that size, and may pad a shorter file with zeros if the size is queried during the last read.
+//! With sshfs, which sessions of the last release use, the developer's kernel has one size for a path, also when the
+//! workload has replaced a file that is still open. It ends each read at that size, and may pad a shorter file with
+//! zeros if the size is queried during the last read.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

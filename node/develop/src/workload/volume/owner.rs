@@ -23,7 +23,7 @@ type Owner = (u32, u32);
 
 #[derive(Default)]
 pub(super) struct Owners {
-    /// The files that were last removed or renamed, the latest first. Editors, git and sshfs do so before they replace one.
+    /// The files that were last removed or renamed, the latest first. Editors and git do so before they replace one.
     vacated: VecDeque<(PathBuf, Owner)>,
     /// The inodes of the session's new files, the latest first. A rename changes the owner of no other file.
     created: VecDeque<u64>,

@@ -111,7 +111,7 @@ impl VolumeStream {
         }
     }
 
-    /// Executes requests in order, because sshfs sends dependent ones without waiting.
+    /// Executes requests in order, because a session sends dependent ones without waiting.
     async fn execute(&self, batch: Vec<RawPacket>) -> io::Result<Vec<u8>> {
         let (root, mut files) = match &self.server {
             FileServer::Directory(root, files) => (root.clone(), files.clone().lock_owned().await),

@@ -1,9 +1,9 @@
-//! Requests that sshfs never sends, because the developer's kernel rejects them first.
+//! Requests that sessions never send, because the developer's kernel rejects them first.
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, symlink};
 
-use mesh_config::api::sftp::{HANDLES_MAX, RawPacket, SftpError, encode};
+use mesh_config::api::sftp::{HANDLES_MAX, RENAME, RawPacket, SftpError, encode};
 use russh_sftp::extensions::{HARDLINK, HardlinkExtension};
 use russh_sftp::protocol::{self as sftp, FileAttributes, OpenFlags, Packet};
 
@@ -119,7 +119,7 @@ fn changes(path: &str) -> Vec<Packet> {
         })
         .unwrap();
         all.extend(
-            [files::RENAME, HARDLINK].map(|name| request!(Extended, request: name, data: data[..])),
+            [RENAME, HARDLINK].map(|name| request!(Extended, request: name, data: data[..])),
         );
     }
     all
@@ -317,7 +317,7 @@ fn shorter_replacement_does_not_cut_the_open_file() {
         newpath: "/moved".into(),
     })
     .unwrap();
-    fixture.send(request!(Extended, request: files::RENAME, data: data[..]));
+    fixture.send(request!(Extended, request: RENAME, data: data[..]));
     assert_eq!(size(&mut fixture, "/moved/file"), 10);
     fixture.send(request!(Close, handle: old));
     assert_eq!(size(&mut fixture, "/moved/file"), 3);

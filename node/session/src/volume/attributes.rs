@@ -1,0 +1,121 @@
+//! The attributes of a volume's files, and how they distinguish the versions of a file.
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use fuser::{FileAttr, FileType, INodeNo};
+use mesh_config::api::sftp::file_id;
+use nix::libc;
+use nix::unistd::{Gid, Uid};
+use russh_sftp::protocol::FileAttributes;
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(super) struct Attributes {
+    pub(super) kind: FileType,
+    pub(super) permissions: u16,
+    pub(super) size: u64,
+    /// In seconds since 1970, like `modified`.
+    pub(super) accessed: u32,
+    pub(super) modified: u32,
+    /// Differs between files that exist at the same time. An agent need not report it.
+    id: Option<u64>,
+}
+
+impl Attributes {
+    /// Returns `None` if the file has no type.
+    pub(super) fn new(remote: &FileAttributes) -> Option<Self> {
+        let mode = remote.permissions?;
+        let kind = match mode & libc::S_IFMT {
+            libc::S_IFREG => FileType::RegularFile,
+            libc::S_IFDIR => FileType::Directory,
+            libc::S_IFLNK => FileType::Symlink,
+            libc::S_IFIFO => FileType::NamedPipe,
+            libc::S_IFSOCK => FileType::Socket,
+            libc::S_IFCHR => FileType::CharDevice,
+            libc::S_IFBLK => FileType::BlockDevice,
+            _ => return None,
+        };
+        Some(Self {
+            kind,
+            permissions: (mode & 0o7777) as u16,
+            size: remote.size.unwrap_or(0),
+            accessed: remote.atime.unwrap_or(0),
+            modified: remote.mtime.unwrap_or(0),
+            id: file_id(remote),
+        })
+    }
+
+    /// Returns whether these attributes belong to the file that had the attributes `before` and `after` around the
+    /// time at which they were read.
+    ///
+    /// Without ids, each attribute must lie between its two values, because the file may be growing.
+    pub(super) fn is_same_file(&self, before: &Self, after: &Self) -> bool {
+        if let (Some(id), Some(other)) = (self.id, before.id) {
+            return id == other;
+        }
+        let is_between = |value: fn(&Self) -> u64| {
+            let (first, last) = (value(before), value(after));
+            (first.min(last)..=first.max(last)).contains(&value(self))
+        };
+        self.kind == before.kind
+            && is_between(|file| file.size)
+            && is_between(|file| file.modified.into())
+            && is_between(|file| file.accessed.into())
+            && is_between(|file| file.permissions.into())
+    }
+
+    pub(super) fn for_kernel(&self, ino: INodeNo, (uid, gid): (Uid, Gid)) -> FileAttr {
+        let time = |seconds: u32| UNIX_EPOCH + Duration::from_secs(seconds.into());
+        FileAttr {
+            ino,
+            size: self.size,
+            blocks: self.size.div_ceil(4096) * 8,
+            atime: time(self.accessed),
+            mtime: time(self.modified),
+            ctime: time(self.modified),
+            crtime: time(self.modified),
+            kind: self.kind,
+            perm: self.permissions,
+            nlink: 1,
+            uid: uid.as_raw(),
+            gid: gid.as_raw(),
+            rdev: 0,
+            blksize: 4096,
+            flags: 0,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use mesh_config::api::sftp::set_file_id;
+
+    use super::*;
+
+    fn file(size: u64, modified: u32, id: Option<u64>) -> Attributes {
+        let mut remote = FileAttributes {
+            size: Some(size),
+            mtime: Some(modified),
+            permissions: Some(libc::S_IFREG),
+            ..FileAttributes::default()
+        };
+        if let Some(id) = id {
+            set_file_id(&mut remote, id);
+        }
+        Attributes::new(&remote).unwrap()
+    }
+
+    #[test]
+    fn ids_alone_distinguish_files() {
+        let open = file(10, 1, Some(7));
+        assert!(file(20, 2, Some(7)).is_same_file(&open, &open));
+        assert!(!file(10, 1, Some(7 + (1 << 32))).is_same_file(&open, &open));
+    }
+
+    #[test]
+    fn without_ids_a_growing_file_stays_the_same() {
+        let (before, after) = (file(10, 1, None), file(30, 2, None));
+        assert!(file(20, 2, None).is_same_file(&before, &after));
+        assert!(!file(31, 2, None).is_same_file(&before, &after));
+        assert!(!file(10, 2, None).is_same_file(&before, &before));
+    }
+}
