@@ -80,7 +80,6 @@ impl FirstHost {
             "signer/sso.toml",
             "signer/sso-client-secret",
             "shared/sso.toml",
-            "shared/group-ops.toml",
         ];
         !files.iter().any(|file| self.at(file).exists())
     }
@@ -117,6 +116,15 @@ fn the_printed_commands_lead_to_a_login() -> Result {
     assert_eq!(mode(host.at("signer/sso-client-secret"))?, 0o600);
     fs::remove_file(dir.join("provider.pem"))?;
     proxy.wait_for_log("reloaded")?;
+
+    let (_, grant) = after(&output, "group:ops has no rights until a grant names it.\n")?
+        .split_once(" setup ")
+        .context("no command")?;
+    let grant = grant.trim_end_matches(['`', '.']).replace("AGENT", "a1");
+    let grant = grant.replace("service:NAME", &host.admin.to_string());
+    proxy.reloads_after(|| {
+        expect(dir, &format!("setup {grant} --dir first"), 0, "wrote").map(drop)
+    })?;
 
     // The signer's command is still that of `mesh setup cluster`.
     assert_eq!(after(&output, "start: ")?, host.starts[1]);
@@ -173,12 +181,21 @@ fn mistakes_change_nothing_and_runs_can_be_repeated() -> Result {
     ensure!(host.is_unchanged());
 
     let output = host.setup("", 0, "proxy-1 is not running")?;
-    assert_eq!(output.matches("wrote ").count(), 3, "{output}");
+    assert_eq!(output.matches("wrote ").count(), 2, "{output}");
     let config = host.at("signer/sso.toml");
     let appended = "\n[[sso.group]]\nname = \"dev\"\nclaims = { \"groups\" = \"devs\" }\n";
     fs::write(&config, fs::read_to_string(&config)? + appended)?;
     let grant = host.at("shared/group-ops.toml");
-    fs::write(&grant, fs::read_to_string(&grant)?.replace('*', "a1"))?;
+    ensure!(
+        !grant.exists() && output.contains("group:ops has no rights"),
+        "{output}"
+    );
+    expect(
+        host.dir.path(),
+        "setup user group:ops --agent a1 --dir first",
+        0,
+        "wrote",
+    )?;
     let output = host.setup("", 0, "group:ops keeps the grants")?;
     ensure!(!output.contains("wrote "), "{output}");
     host.setup("--trust-email", 1, "sso.toml exists and differs")?;
@@ -318,7 +335,7 @@ fn effects_on_existing_access_are_named() -> Result {
     let access =
         "[sets.user]\nstaff = ['alice', 's*']\n[[grant]]\nwho = ['@staff']\nmay = ['admin']\n";
     fs::write(host.at("shared/access.toml"), access)?;
-    let output = host.setup("--dry-run", 0, "join file, such as user:alice")?;
+    let output = host.setup("--dry-run", 0, "with these rights: read, admin.")?;
     ensure!(
         output.contains("\"admin\" also apply to the people and jobs whose names match user:s*:")
     );
@@ -329,10 +346,7 @@ fn effects_on_existing_access_are_named() -> Result {
     let access = "[[grant]]\nwho = ['user:*', 'ingress:*']\nmay = ['dial']\nagents = []\n";
     fs::write(host.at("shared/access.toml"), access)?;
     let output = host.setup("--dry-run", 0, &format!("\"ingress:{}\"", host.ingress))?;
-    ensure!(
-        !output.contains("locks out") && !output.contains("also apply"),
-        "{output}"
-    );
+    ensure!(!output.contains("also apply"), "{output}");
     Ok(())
 }
 

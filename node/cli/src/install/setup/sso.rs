@@ -36,8 +36,8 @@ pub(super) struct SsoArgs {
     /// The id of the mesh at the provider.
     #[arg(long, value_name = "ID")]
     client_id: String,
-    /// Put the people whose claim has this value into a group, as in `ops=groups:platform-ops`; may be repeated. The
-    /// first group may reach the targets of all agents. Write a colon in the claim's name as `\:`.
+    /// Put the people whose claim has this value into a group, as in `ops=groups:platform-ops`; may be repeated. A
+    /// group has no access until it gets a grant. Write a colon in the claim's name as `\:`.
     #[arg(long, value_name = "NAME=CLAIM:VALUE", required = true)]
     group: Vec<GroupArg>,
     /// The domain of people's addresses; by default the name of the cluster.

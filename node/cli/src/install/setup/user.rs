@@ -1,6 +1,6 @@
 //! `mesh setup user`: the same command writes the grant on a proxy's host, and the join file on the host with the CA key.
 
-pub(super) mod group;
+mod group;
 mod remove;
 
 use certs::Kind;

@@ -248,6 +248,7 @@ fn people_depend_on_the_rights_of_the_ingress_and_tokens_on_their_own() -> Resul
 fn grants_that_bypass_the_login_cause_a_warning() -> Result {
     let host = FirstHost::behind_balancer()?;
     host.setup(WEB, 0, "wrote")?;
+    host.change("user group:ops --agent *", 0, "wrote")?;
     let output = host.change(&format!("{WIKI} --sso group:ops"), 0, "group-ops.toml")?;
     assert_eq!(output.matches(BYPASS).count(), 1, "{output}");
     let file = host.at("shared/group-ops.toml");
@@ -323,6 +324,7 @@ fn the_printed_commands_narrow_each_grant_that_bypasses_the_login() -> Result {
     host.setup(WEB, 0, "wrote")?;
     for grant in [
         "bob --agent a1,a2 --target service:wiki,service:db",
+        "group:ops --agent *",
         "group:dev --agent a* --target service:*",
         "group:readers --agent a1 --target service:wiki",
     ] {
@@ -369,7 +371,6 @@ fn reports_know_the_people_of_a_site() -> Result {
     let host = FirstHost::behind_balancer()?;
     let (dir, target) = (host.dir.path(), host.admin);
     host.setup(&format!("{WEB} --web-port 8443"), 0, "wrote")?;
-    fs::remove_file(host.at("shared/group-ops.toml"))?;
     let site = "site *.s.localhost --agent {} --target service:share";
     host.change(
         &format!("{site} --sso group:ops,user:sso-eve --password backup"),

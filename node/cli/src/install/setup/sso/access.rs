@@ -1,4 +1,4 @@
-//! The grants that logins need, and the effects of logins on the existing grants.
+//! The existing grants that apply to logins.
 
 use std::collections::BTreeSet;
 
@@ -12,18 +12,16 @@ use mesh_proto::principal::Principal;
 use super::SsoArgs;
 use crate::install::setup::plan::Plan;
 use crate::terminal::error::{CliError, failed};
+use crate::terminal::program;
 
-/// Returns the grant for the first group, and explains the rights of all groups. A later run returns none, because the
-/// operator may have replaced it by narrower ones.
-pub(super) fn first_grant(
+/// Explains the rights of each group, and prints the command that gives access to a group without any.
+pub(super) fn explain_groups(
     plan: &mut Plan,
     spec: &ProxySpec,
     args: &SsoArgs,
-    is_first_run: bool,
-) -> Result<Option<String>, CliError> {
-    let (policy, first) = (spec.policy(), &args.group[0].name);
+) -> Result<(), CliError> {
+    let policy = spec.policy();
     let person = Principal::User(format!("{PERSON_PREFIX}x").parse().map_err(failed)?);
-    let mut grant = None;
     for group in BTreeSet::from_iter(args.group.iter().map(|it| &it.name)) {
         let attributes = UserAttributes::new(vec![group.clone()], true);
         let permissions = policy.of(&person, &attributes);
@@ -40,21 +38,16 @@ pub(super) fn first_grant(
             Some(rights) => format!(
                 "group:{group} keeps the grants that apply to it, with these rights: {rights}.\n"
             ),
-            None if group == first && is_first_run => String::new(),
             None => format!("group:{group} has no rights until a grant names it.\n"),
         };
-        if group == first && is_first_run && !rights.contains(&Permission::Dial) {
+        if !rights.contains(&Permission::Dial) {
             plan.next += &format!(
-                "group:{first} may reach every target that an agent of this cluster allows. To narrow that, run \
-                 `mesh setup user group:{first}` with --agent, --target and --replace.\n"
+                "To let it reach a service, run `{} setup user group:{group} --agent AGENT --target service:NAME`.\n",
+                program::name()
             );
-            grant = Some(format!(
-                "# People who log in have no rights without a grant. Narrow this one with `agents` and `targets`.\n\
-                 [[grant]]\nwho = [\"group:{first}\"]\nmay = [\"dial\"]\nagents = [\"*\"]  # those of this cluster\n"
-            ));
         }
     }
-    Ok(grant)
+    Ok(())
 }
 
 /// A grant of `dial` with an empty list only ends the default right.

@@ -1,4 +1,4 @@
-//! The proxy's part: the site that leads to the signer, and a grant for the first group.
+//! The proxy's part: the site that leads to the signer.
 
 use mesh_config::api::sso::{PATH, SERVICE};
 use mesh_config::{DEFAULT_SIGNER, LoginUrl, Warning};
@@ -11,9 +11,9 @@ use crate::client::admin::{AdminClient, ClientError};
 use crate::install::setup::host::Host;
 use crate::install::setup::node::{Proxy, config_with_shared_files, plan_of_change, values_in};
 use crate::install::setup::plan::{Content, Plan};
+use crate::install::setup::sources;
 use crate::install::setup::templates::quoted;
 use crate::install::setup::verify::Check;
-use crate::install::setup::{sources, user};
 use crate::process::runtime::block_on;
 use crate::terminal::error::{CliError, failed, usage};
 
@@ -40,7 +40,7 @@ impl Proxy {
         load_with("").or_else(|_| load_with(&placeholder)).map(Some)
     }
 
-    /// Checks the config with the new files, and adds them to the plan.
+    /// Checks the config with the new file, and adds it to the plan.
     pub(super) fn prepare(
         &self,
         plan: &mut Plan,
@@ -66,21 +66,8 @@ impl Proxy {
             old["site"][0]["name"].as_str(),
             site,
         ));
-        let group = &args.group[0].name;
-        let grant_file = host.shared_dir().join(user::group::file_name(group));
         let site_file = host.shared_dir().join(SITE_FILE);
-        let is_first_run = !site_file.exists();
-        let grant = access::first_grant(plan, &self.spec, args, is_first_run)?;
-
-        // The grant comes first, so that a run after a crash still counts as the first.
-        if let Some(grant) = grant {
-            plan.file(
-                grant_file.clone(),
-                &grant,
-                Content::Config,
-                host.config_owner,
-            );
-        }
+        access::explain_groups(plan, &self.spec, args)?;
         plan.file(site_file.clone(), &site_text, content, host.config_owner);
         plan.config.clone_from(&self.config);
         let staged = plan.trial(&sources(&self.config), None).map_err(|error| {
@@ -89,7 +76,7 @@ impl Proxy {
             ))
         })?;
         plan.staged = Some(staged.settings);
-        let is_own = |it: &Warning| it.is_in(&site_file) || it.is_in(&grant_file);
+        let is_own = |warning: &Warning| warning.is_in(&site_file);
         let warnings = staged.warnings.into_iter().filter(is_own);
         plan.notices.extend(warnings.map(|it| it.text));
         plan.notices.extend(self.hidden_site(site));
@@ -165,8 +152,8 @@ impl Proxy {
         })
     }
 
-    /// Returns a warning about peers. Fails if the proxy itself is too old, because it would reject the grant, and with
-    /// it all later changes of its config. An upgrade of the package does not restart it.
+    /// Returns a warning about peers. Fails if the proxy itself is too old, because it would reject the grant of a group,
+    /// and with it all later changes of its config. An upgrade of the package does not restart it.
     fn check_versions(&self, host: &Host) -> Result<Option<String>, CliError> {
         const UNKNOWN: &str = "cannot check whether proxies are too old for single sign-on";
         const REMEDY: &str = "`mesh status` names them while this proxy runs";

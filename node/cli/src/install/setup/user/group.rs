@@ -13,8 +13,8 @@ use crate::install::setup::plan::Content;
 use crate::operate::checks::Finding;
 use crate::terminal::error::{CliError, failed};
 
-/// The shared file with the group's grant. `mesh setup sso` writes that of the first group.
-pub(in crate::install::setup) fn file_name(group: &UserGroup) -> String {
+/// The shared file with the group's grant.
+pub(super) fn file_name(group: &UserGroup) -> String {
     format!("group-{group}.toml")
 }
 
