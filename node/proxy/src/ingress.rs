@@ -32,7 +32,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use mesh_config::{IngressProtocol, IngressSpec, ListenRange, LoginUrl, Site};
+use mesh_config::{ClientNetworks, IngressProtocol, IngressSpec, ListenRange, LoginUrl, Site};
 use mesh_io::forward::{self, ForwardError};
 use mesh_io::live::Live;
 use mesh_io::net::Socket;
@@ -235,6 +235,8 @@ struct IngressSettings {
     sites: Arc<SiteTable<Site>>,
     /// That of one of these sites.
     login_url: Option<LoginUrl>,
+    /// The `trusted_proxies` of `config`.
+    fronts: ClientNetworks,
     tls: Option<tls::Acceptor>,
     /// For `https` targets and login services; only for the kinds `http` and `sites`.
     target_tls: Option<Arc<rustls::ClientConfig>>,

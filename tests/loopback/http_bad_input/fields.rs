@@ -52,15 +52,13 @@ async fn requests_have_forwarding_fields() -> Result {
         ("cookie", json!(["a=b"])),
         ("x-plain", json!(["one", "two"])),
         ("via", json!(["1.0 elsewhere, 1.1 mesh"])),
-        ("x-forwarded-for", json!(["198.51.100.7, 127.0.0.1"])),
+        ("x-forwarded-for", json!(["127.0.0.1"])),
         ("x-forwarded-proto", json!(["http"])),
         ("x-forwarded-host", json!(["localhost:1234"])),
         ("x-forwarded-prefix", json!([prefix])),
         (
             "forwarded",
-            json!([
-                "for=198.51.100.7;proto=https, for=127.0.0.1;host=\"localhost:1234\";proto=http"
-            ]),
+            json!(["for=127.0.0.1;host=\"localhost:1234\";proto=http"]),
         ),
     ] {
         ensure!(

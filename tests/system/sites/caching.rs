@@ -90,6 +90,64 @@ fn responses_that_needed_a_credential_are_private() -> Result {
 }
 
 #[test]
+fn responses_that_needed_an_address_are_private() -> Result {
+    const FRONT: &str = "trusted_proxies = ['127.0.0.2', '127.0.0.3']";
+    let app = application()?;
+    let mut mesh = Websites::new()?;
+    let (open, office, by_path) = (mesh.plain, mesh.secure, free_port()?);
+    let with = |name, keys: &str| site(name, app.addr, &format!("open = true\n{keys}"));
+    mesh.start(&[
+        ingress(open, FRONT),
+        ingress(office, "allow_from = ['127.0.0.2']"),
+        format!("[[ingress]]\nkind = 'http'\nlisten = '{by_path}'\nhosts = ['public.example.localhost']\nallow_from = ['127.0.0.2']\n"),
+        "[[grant]]\nwho = ['ingress:*']\nmay = ['dial']\n".to_owned(),
+        with("public", ""),
+        with("office", "allow_from = ['192.0.2.0/24', '127.0.0.2']"),
+        with("front", "allow_from = ['127.0.0.2/31']"),
+        with("everyone", "allow_from = ['0.0.0.0/0']"),
+        with("blocking", "deny_from = ['198.51.100.7']"),
+        with(
+            "assets",
+            "allow_from = ['192.0.2.0/24']\nresponse_headers = { Cache-Control = 'max-age=5' }",
+        ),
+    ])?;
+    for (listen, name, named_client, expected) in [
+        (open, "public", "", SHARED),
+        (office, "public", "", PRIVATE),
+        (by_path, "public", "", PRIVATE),
+        (open, "office", "192.0.2.1", PRIVATE),
+        (open, "office", "", PRIVATE),
+        (open, "front", "", SHARED),
+        // The list would refuse the other clients that this front names.
+        (open, "front", "127.0.0.3", PRIVATE),
+        (open, "everyone", "192.0.2.1", SHARED),
+        (open, "blocking", "192.0.2.1", SHARED),
+        (open, "assets", "192.0.2.1", "max-age=5"),
+    ] {
+        let url = format!(
+            "http://{name}.example.localhost:{}/client/a1/http/{}/",
+            listen.port(),
+            app.addr
+        );
+        // curl omits a field without a value.
+        let forwarded = format!("-HX-Forwarded-For:{named_client}");
+        let reply = mesh
+            .curl(&url, &["--interface", "127.0.0.2", &forwarded])?
+            .expect(200);
+        assert_eq!(
+            reply.header("cache-control"),
+            expected,
+            "{url} {named_client}"
+        );
+        assert_eq!(
+            reply.header("x-accel-expires").is_empty(),
+            expected == PRIVATE
+        );
+    }
+    Ok(())
+}
+
+#[test]
 fn a_cache_in_front_serves_only_public_pages_without_a_credential() -> Result {
     let app = application()?;
     let mesh = Websites::serving(&[

@@ -1,5 +1,6 @@
 //! `Forwarded` and `X-Forwarded-*`, with and without a trusted proxy in front.
 
+use mesh_harness::ports::free_port;
 use mesh_harness::{Result, web};
 use serde_json::json;
 
@@ -46,24 +47,31 @@ async fn untrusted_peers_cannot_set_forwarded_fields() -> Result {
     let web = web::start().await?;
     let mut mesh = Websites::new()?;
     let (with_list, without_list) = (mesh.plain, mesh.secure);
+    let by_path = free_port()?;
     mesh.start(&[
         ingress(with_list, TRUSTED),
         ingress(without_list, ""),
-        site("shop", web.addr, ""),
+        format!(
+            "[[ingress]]\nkind = 'http'\nlisten = '{by_path}'\nhosts = ['shop.example.localhost']\n"
+        ),
+        "[[grant]]\nwho = ['ingress:*']\nmay = ['dial']\n".to_owned(),
+        site("shop", web.addr, "open = true"),
     ])?;
     mesh.write("fields",
         "Host: shop.example.localhost\nX-Forwarded-For: 192.0.2.1, 192.0.2.2\nX-Forwarded-Proto: https\n\
          X-Forwarded-Host: claimed\nX-Forwarded-Prefix: /claimed\nX-Forwarded-User: claimed\n\
-         X_Forwarded_For: claimed\nForwarded: for=192.0.2.3\n")?;
+         X_Forwarded_For: claimed\nForwarded: for=192.0.2.3\nX-Real-IP: claimed\nX_Real_IP: claimed\n\
+         True-Client-IP: claimed\nCF-Connecting-IP: claimed\n")?;
+    let path = format!("/client/a1/http/{}/", web.addr);
     let received = |ingress, peer, version| -> Result<_> {
         let reply = mesh.curl(
-            &format!("http://{ingress}/"),
+            &format!("http://{ingress}{path}"),
             &[version, "--interface", peer, "-H", "@fields"],
         )?;
         Ok(reply.echoed()["headers"].take())
     };
     for version in ["--http1.1", "--http2-prior-knowledge"] {
-        for ingress in [with_list, without_list] {
+        for ingress in [with_list, without_list, by_path] {
             let fields = received(ingress, "127.0.0.3", version)?;
             assert_eq!(fields["x-forwarded-for"], json!(["127.0.0.3"]));
             assert_eq!(fields["x-forwarded-proto"], json!(["http"]));
@@ -82,6 +90,8 @@ async fn untrusted_peers_cannot_set_forwarded_fields() -> Result {
             fields["forwarded"],
             json!(["for=192.0.2.2;host=claimed;proto=https"])
         );
+        assert_eq!(fields["x-real-ip"], json!(["claimed"]));
+        assert!(fields["x_real_ip"].is_null(), "{fields}");
     }
     Ok(())
 }

@@ -314,7 +314,8 @@ async fn gateway_behind_the_agent() -> Result {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn gateway_in_front_of_the_proxy() -> Result {
     let web = web::start().await?;
-    let mesh = Fleet::http(&[web.rule()])?;
+    let keys = "kind = 'http'\ntrusted_proxies = ['127.0.0.1']".to_owned();
+    let mesh = Fleet::pair()?.start_pair(&[keys], &[web.rule()])?;
     let ingress = mesh.ingress(0)?;
     let http = format!("upstream mesh {{ server {ingress}; keepalive 4; }}");
     // A public site of its own: its URLs do not contain the mesh's path.

@@ -34,7 +34,7 @@ fn loaded_settings_have_every_ingress_in_order_and_share_their_files() {
     let files = Files::new();
     let tables: Vec<_> = (1..=600)
         .map(|port| {
-            let newer = ["", "trusted_proxies = []", LOGIN][port % 7 % 3];
+            let newer = ["", "trusted_proxies = ['::1']", LOGIN][port % 7 % 3];
             let keys = format!("{TLS}\nupstream_ca = 'ca.pem'\n{newer}");
             ingress("http", &format!("127.0.0.1:{port}"), &keys)
         })

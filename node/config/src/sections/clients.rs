@@ -33,6 +33,11 @@ pub enum RefusedAddress {
 }
 
 impl IngressSpec {
+    /// Returns `trusted_proxies` in a form that can be compared with an `allow_from`.
+    pub fn fronts(&self) -> ClientNetworks {
+        ClientNetworks::only(&self.kind_keys.trusted_proxies)
+    }
+
     /// Whether it has an `allow_from` or a `deny_from`.
     pub(crate) fn has_networks(&self) -> bool {
         self.allow_from.is_restricted() || !self.deny_from.admits_none()
@@ -85,6 +90,17 @@ impl ClientNetworks {
 
     pub(crate) fn is_restricted(&self) -> bool {
         self.0.is_some()
+    }
+
+    /// Whether this list, as an `allow_from`, keeps strangers out. One with the whole of IPv4 or IPv6 does not.
+    pub fn is_protection(&self) -> bool {
+        !Self::share_whole_family(&[self])
+    }
+
+    /// Whether this is a list whose networks are all in `other`.
+    pub fn is_within(&self, other: &Self) -> bool {
+        self.networks()
+            .is_some_and(|networks| networks.iter().all(|network| other.covers(network)))
     }
 
     /// An unknown address is in no network.

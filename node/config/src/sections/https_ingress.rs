@@ -24,8 +24,7 @@ pub fn https_ingresses(all: &[IngressSpec]) -> Vec<(usize, usize)> {
 impl IngressSpec {
     /// Returns the networks of `trusted_proxies`.
     pub fn trusted_proxies(&self) -> &[IpNet] {
-        let networks = self.kind_keys.trusted_proxies.as_deref();
-        networks.unwrap_or_default()
+        &self.kind_keys.trusted_proxies
     }
 
     /// Whether this ingress may serve the requests that arrive at `plain`. The peer of a connection must not come from a

@@ -160,10 +160,9 @@ section! {
             peer_networks().example(r#"["10.0.0.0/24"]"#).kinds(&["sites", "tcp"]).live_for_new_connections(),
         /// The HTTP proxies in front whose forwarded fields are used.
         ///
-        /// Only for `http` and `sites`. Forwarded headers from other peers are removed, except on an `http` ingress
-        /// without this key.
-        trusted_proxies: Option<Vec<IpNet>> = None =>
-            peer_networks().shown_if_empty().optional().example(r#"["10.0.0.0/24"]"#).kinds(&["http", "sites"]).live(),
+        /// Only for `http` and `sites`. [Forwarded headers](http.md#the-clients-address) from other peers are removed.
+        trusted_proxies: Vec<IpNet> = Vec::new() =>
+            peer_networks().example(r#"["10.0.0.0/24"]"#).kinds(&["http", "sites"]).live(),
         /// Answer each request with a redirect to `https://`.
         ///
         /// Only for `sites` without `tls`. It needs neither `auth` nor `open`. Sites with `http_target` are exempt, and so are

@@ -312,6 +312,7 @@ impl ConfigEntry<'_> {
         let mut sites = self.sites.iter().take_while(|_| self.config.serves_sites());
         let settings = IngressSettings {
             login_url: sites.find_map(|site| site.login_url.clone()),
+            fronts: self.config.fronts(),
             config: self.config.clone(),
             sites: self.sites.clone(),
             tls: tls.map_err(|why| IngressError::Tls { address, why })?,

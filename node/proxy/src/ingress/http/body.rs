@@ -14,6 +14,7 @@ use mesh_io::http::http2::ReplayBody;
 use mesh_link::quic::StreamError;
 
 use super::access::AccessLogEntry;
+use super::forwarded;
 use super::login::IdentityFields;
 
 const LOG_TARGET: &str = "node::proxy::ingress::http::body";
@@ -120,6 +121,8 @@ impl Body for UserBody {
             && let Some(trailers) = frame.trailers_mut()
         {
             this.removed_trailers.remove_from(trailers);
+            // Some servers merge trailers into the header, and a proxy in front does not overwrite them.
+            forwarded::remove_fields(trailers);
         }
         if frame.is_none() && this.access.may_cut_body() {
             return Poll::Ready(Some(Err(UserBodyError::Closed)));

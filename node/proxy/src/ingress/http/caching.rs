@@ -1,4 +1,5 @@
-//! Keeps the responses to clients with credentials out of shared caches, such as that of a CDN (RFC 9111).
+//! Keeps the responses that needed a credential or an address in `allow_from` out of shared caches, such as that of a CDN
+//! (RFC 9111).
 //!
 //! A cache recognizes only `Authorization` as a credential, and many ignore even that. The target cannot mark its own
 //! responses either, because it may not know that the proxy protects it.

@@ -350,7 +350,7 @@ impl Server {
         }
         if route.visitor.is_some() {
             caching::protect_person(response.headers_mut(), edits);
-        } else if !route.is_anonymous {
+        } else if !route.is_anonymous || route.needs_address {
             caching::protect(response.headers_mut(), edits);
         }
         // A page from the browser's cache would outlast a logout, and begin no login after an expiry.

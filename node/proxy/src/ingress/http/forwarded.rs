@@ -15,6 +15,42 @@ const X_FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto
 const X_FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 const X_FORWARDED_PREFIX: HeaderName = HeaderName::from_static("x-forwarded-prefix");
 
+/// The fields besides `X-Forwarded-*` from which applications and their libraries take the client's address.
+const ADDRESS_FIELDS: [&str; 32] = [
+    "cf-connecting-ip",
+    "cf-connecting-ipv6",
+    "cf-pseudo-ipv4",
+    "client-ip",
+    "cloudfront-viewer-address",
+    "do-connecting-ip",
+    "fastly-client-ip",
+    "fly-client-ip",
+    "forwarded",
+    "forwarded-for",
+    "incap-client-ip",
+    "proxy-client-ip",
+    "remote-addr",
+    "true-client-ip",
+    "wl-proxy-client-ip",
+    "x-appengine-remote-addr",
+    "x-appengine-user-ip",
+    "x-azure-clientip",
+    "x-azure-socketip",
+    "x-client-ip",
+    "x-cluster-client-ip",
+    "x-envoy-external-address",
+    "x-nf-client-connection-ip",
+    "x-original-forwarded-for",
+    "x-originating-ip",
+    "x-proxyuser-ip",
+    "x-real-ip",
+    "x-remote-addr",
+    "x-remote-ip",
+    "x-sucuri-clientip",
+    "x-true-client-ip",
+    "x-vercel-forwarded-for",
+];
+
 const UNKNOWN: HeaderValue = HeaderValue::from_static("unknown");
 
 /// The first capacity of the buffer for an element of a list, in bytes.
@@ -28,16 +64,17 @@ pub(super) struct Client {
     pub(super) host: Option<HeaderValue>,
     /// The other end of the connection: the client, or a proxy in front.
     peer: Option<IpAddr>,
-    received: ReceivedFields,
+    sender: Sender,
 }
 
-/// How the forwarded fields of a request are treated.
+/// The role of the peer, which decides whether the forwarded fields of its request are kept.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum ReceivedFields {
-    /// Lists are extended, and the other fields are replaced.
-    Extended,
-    Trusted,
-    Removed,
+enum Sender {
+    Client,
+    /// A trusted proxy that has named no client.
+    Front,
+    /// A trusted proxy that has named its client.
+    FrontForClient,
 }
 
 impl Client {
@@ -49,7 +86,7 @@ impl Client {
             scheme,
             host,
             peer,
-            received: ReceivedFields::Extended,
+            sender: Sender::Client,
         }
     }
 
@@ -59,10 +96,9 @@ impl Client {
             address.is_some_and(|address| proxies.iter().any(|network| network.contains(&address)))
         };
         if !is_trusted(self.peer) {
-            self.received = ReceivedFields::Removed;
             return;
         }
-        self.received = ReceivedFields::Trusted;
+        self.sender = Sender::Front;
         let (mut scheme, mut host) = (None, None);
         let has_addresses = headers.contains_key(X_FORWARDED_FOR);
         // From the end, because the client can write anything before its own address.
@@ -76,6 +112,7 @@ impl Client {
         )
         .rev()
         {
+            self.sender = Sender::FrontForClient;
             if has_addresses {
                 self.address = parse_address(hop);
             } else {
@@ -99,10 +136,12 @@ impl Client {
 
     /// Whether the client is on this host. A proxy on this host, trusted or not, may serve any client.
     pub(super) fn is_local(&self, headers: &HeaderMap) -> bool {
-        self.peer.is_some_and(|peer| peer.is_loopback())
-            && !headers
-                .keys()
-                .any(|name| is_forwarded_field(name) || name == "x-real-ip")
+        self.peer.is_some_and(|peer| peer.is_loopback()) && !headers.keys().any(is_forwarded_field)
+    }
+
+    /// Whether `address` is that of a trusted proxy which has named no client, and so stands for all its clients.
+    pub(super) fn is_front(&self) -> bool {
+        self.sender == Sender::Front
     }
 
     pub(super) fn host(&self) -> Option<&str> {
@@ -122,27 +161,15 @@ impl Client {
         })
     }
 
-    /// Writes `Forwarded` and `X-Forwarded-*`. An empty `prefix` is not sent.
+    /// Removes the forwarded fields that a client may have chosen, and writes `Forwarded` and `X-Forwarded-*`. An empty
+    /// `prefix` is not sent.
     pub(super) fn write_fields(&self, headers: &mut HeaderMap, prefix: &str) {
-        let removed = match self.received {
-            ReceivedFields::Extended => {
-                vec![X_FORWARDED_PROTO, X_FORWARDED_HOST, X_FORWARDED_PREFIX]
-            }
-            ReceivedFields::Trusted => headers
-                .keys()
-                .filter(|name| {
-                    is_forwarded_field(name) && (*name == FORWARDED || name.as_str().contains('_'))
-                })
-                .cloned()
-                .collect(),
-            ReceivedFields::Removed => headers
-                .keys()
-                .filter(|name| is_forwarded_field(name))
-                .cloned()
-                .collect(),
-        };
-        for name in removed {
-            headers.remove(name);
+        match self.sender {
+            Sender::Client => remove_fields(headers),
+            // A proxy overwrites only the usual spelling, so any other is from its client.
+            Sender::Front | Sender::FrontForClient => remove_if(headers, |name| {
+                is_forwarded_field(name) && (name == FORWARDED || has_unusual_separator(name))
+            }),
         }
         if self.address != self.peer && !headers.contains_key(X_FORWARDED_FOR) {
             append(headers, X_FORWARDED_FOR, address_value(self.address));
@@ -166,6 +193,22 @@ impl Client {
     }
 }
 
+/// Removes all fields with which a proxy describes its client.
+pub(super) fn remove_fields(headers: &mut HeaderMap) {
+    remove_if(headers, is_forwarded_field);
+}
+
+fn remove_if(headers: &mut HeaderMap, is_removed: impl Fn(&HeaderName) -> bool) {
+    let names: Vec<HeaderName> = headers
+        .keys()
+        .filter(|name| is_removed(name))
+        .cloned()
+        .collect();
+    for name in names {
+        headers.remove(name);
+    }
+}
+
 /// Returns an element of `X-Forwarded-For`.
 fn address_value(address: Option<IpAddr>) -> HeaderValue {
     let Some(address) = address else {
@@ -181,17 +224,36 @@ fn field_value(text: String) -> HeaderValue {
     HeaderValue::try_from(text).unwrap_or(UNKNOWN)
 }
 
-/// CGI and its successors do not distinguish `_` from `-` in names.
+/// Whether a proxy describes its client in this field.
 fn is_forwarded_field(name: &HeaderName) -> bool {
-    match name.as_str().as_bytes() {
-        [b'x', b'-' | b'_', rest @ ..] => {
-            matches!(
-                rest.strip_prefix(b"forwarded"),
-                Some([] | [b'-' | b'_', ..])
-            )
+    const FAMILY: &str = "x-forwarded";
+    let name = name.as_str().as_bytes();
+    let is_in_family = name
+        .split_at_checked(FAMILY.len())
+        .is_some_and(|(start, rest)| {
+            is_spelling_of(start, FAMILY) && !rest.first().is_some_and(u8::is_ascii_alphanumeric)
+        });
+    is_in_family
+        || ADDRESS_FIELDS
+            .iter()
+            .any(|usual| is_spelling_of(name, usual))
+}
+
+/// CGI and its successors do not distinguish `_` from `-` in names, and some treat all punctuation alike.
+fn is_spelling_of(name: &[u8], usual: &str) -> bool {
+    let folded = |byte: &u8| {
+        if byte.is_ascii_alphanumeric() {
+            *byte
+        } else {
+            b'-'
         }
-        name => name == b"forwarded",
-    }
+    };
+    name.len() == usual.len() && name.iter().map(folded).eq(usual.bytes())
+}
+
+fn has_unusual_separator(name: &HeaderName) -> bool {
+    let mut bytes = name.as_str().bytes();
+    bytes.any(|byte| !byte.is_ascii_alphanumeric() && byte != b'-')
 }
 
 /// Returns the elements of a list. Quotes are ignored, so that an open quote of a client cannot hide later elements.
@@ -342,6 +404,32 @@ mod tests {
     }
 
     #[test]
+    fn a_trusted_proxy_passes_address_fields_in_their_usual_spelling() {
+        let plain = convert("10.0.0.1", &[]);
+        for name in ADDRESS_FIELDS.into_iter().filter(|name| name.contains('-')) {
+            assert_eq!(
+                convert("10.0.0.1", &[(name, "192.0.2.1")])[name],
+                "192.0.2.1"
+            );
+            let variant = name.replace('-', "_");
+            assert_eq!(convert("10.0.0.1", &[(&variant, "192.0.2.1")]), plain);
+        }
+    }
+
+    #[test]
+    fn similar_names_pass() {
+        for name in [
+            "x-real-ips",
+            "x-realxip",
+            "x-forwardedx",
+            "x-client-id",
+            "x",
+        ] {
+            assert!(convert("192.0.2.1", &[(name, "a")]).contains_key(name));
+        }
+    }
+
+    #[test]
     fn fields_of_other_peers_are_removed() {
         let names = [
             "forwarded",
@@ -350,6 +438,12 @@ mod tests {
             "x-forwarded-user",
             "x-forwarded-prefix",
             "x-forwarded-host",
+            "x.forwarded.for",
+            "x-real-ip",
+            "x_real_ip",
+            "x.real-ip",
+            "true-client-ip",
+            "cf_connecting_ip",
         ];
         let headers = convert("192.0.2.1", &names.map(|name| (name, "10.0.0.1")));
         assert_eq!(headers, convert("192.0.2.1", &[]));

@@ -11,7 +11,8 @@ use std::time::Duration;
 use http::uri::PathAndQuery;
 use http::{HeaderValue, Method, Request, Version};
 use mesh_config::{
-    AgentSelector, AuthSpec, Backend, HeaderEdits, IngressProtocol, Site, TargetIdentity,
+    AgentSelector, AuthSpec, Backend, ClientNetworks, HeaderEdits, IngressProtocol, Site,
+    TargetIdentity,
 };
 use mesh_io::http::body::ReceivedBody;
 use mesh_io::http::{hop_by_hop, request_target};
@@ -44,6 +45,8 @@ pub(super) struct Route {
     pub(super) actor: Actor,
     /// The request needs no credentials.
     pub(super) is_anonymous: bool,
+    /// An `allow_from` has admitted the client, and would refuse others.
+    pub(super) needs_address: bool,
     pub(super) login: Option<LoginQuery>,
     /// The person whose ticket has admitted the request. `actor` is then the ingress, whose grants apply.
     pub(super) visitor: Option<Arc<Visitor>>,
@@ -87,6 +90,8 @@ struct Lookup<'a> {
     connection: &'a UserConnection,
     access: &'a AccessLogEntry,
     client: Client,
+    /// As in [`Route`], for the lists of the ingresses.
+    needs_address: bool,
     is_preflight: bool,
     /// That of `access_changes`, before `settings` were read.
     version: u64,
@@ -145,9 +150,7 @@ impl Server {
             Scheme::Http
         };
         let mut client = Client::new(connection.peer.map(|peer| peer.ip()), scheme, host.clone());
-        if is_sites || config.kind_keys.trusted_proxies.is_some() {
-            client.apply_trusted_proxies(config.trusted_proxies(), request.headers());
-        }
+        client.apply_trusted_proxies(config.trusted_proxies(), request.headers());
         let redirects = matches!(config.protocol, IngressProtocol::Sites { redirect: true });
         let has_used_https = redirects && client.scheme == Scheme::Https;
         let https = has_used_https
@@ -166,6 +169,7 @@ impl Server {
             settings: &settings,
             connection,
             access,
+            needs_address: needs_address(&config.allow_from, &client, &settings),
             client,
             is_preflight: preflight::is_preflight(request),
             version: access_version,
@@ -201,6 +205,8 @@ impl Server {
         let lookup = Lookup {
             ingress: &ingress,
             settings: &rules,
+            needs_address: lookup.needs_address
+                || needs_address(&rules.config.allow_from, &client, &rules),
             client,
             ..lookup
         };
@@ -271,6 +277,7 @@ impl Lookup<'_> {
                 .map(|login| LoginQuery::new(login, request, &client, client.host()))
                 .transpose()?,
             is_anonymous: settings.config.auth == AuthSpec::Open,
+            needs_address: self.needs_address,
             visitor: None,
             login_step: None,
             is_open_preflight: false,
@@ -316,6 +323,14 @@ impl Lookup<'_> {
     fn auth<'a>(&'a self, site: &'a Site) -> &'a AuthSpec {
         site.auth_at(&self.settings.config)
     }
+}
+
+/// Whether `allowed`, which has admitted `client`, may refuse other clients of a cache in front.
+///
+/// A list of only trusted proxies keeps clients from going around them, and admits all who come through them. That holds
+/// only while they name no client, because the list applies to a named one.
+fn needs_address(allowed: &ClientNetworks, client: &Client, settings: &IngressSettings) -> bool {
+    allowed.is_protection() && !(client.is_front() && allowed.is_within(&settings.fronts))
 }
 
 fn mapping_of(site: &Site) -> UrlMapping {

@@ -12,7 +12,7 @@ use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
 use mesh_proto::site::SiteTable;
 
-use super::{Lookup, Route, mapping_of, requested};
+use super::{Lookup, Route, mapping_of, needs_address, requested};
 use crate::ingress::auth;
 use crate::ingress::http::login::{IdentityFields, LoginQuery};
 use crate::ingress::http::path::Scheme;
@@ -150,6 +150,8 @@ impl Lookup<'_> {
         });
         let route = Route {
             is_anonymous: *auth == AuthSpec::Open && !admission.reaches_below,
+            needs_address: self.needs_address
+                || needs_address(&site.allow_from, &self.client, self.settings),
             login: query.transpose()?,
             visitor: admission.visitor.clone(),
             login_step,

@@ -61,6 +61,7 @@ async fn forwarded_requests_have_one_length() {
     mesh.stop().await;
 }
 
+/// One that names the client is removed.
 #[tokio::test]
 async fn trailers_are_forwarded_in_both_directions() {
     let mesh = Mesh::start().await;
@@ -74,7 +75,7 @@ async fn trailers_are_forwarded_in_both_directions() {
     let answer = mesh
         .fetch(
             target.addr,
-            "POST TARGET/ HTTP/1.1\r\nHOST\r\nTE: trailers\r\nTrailer: X-Sum\r\nTransfer-Encoding: chunked\r\nConnection: close\r\n\r\n1\r\na\r\n0\r\nX-Sum: 1\r\n\r\n",
+            "POST TARGET/ HTTP/1.1\r\nHOST\r\nTE: trailers\r\nTrailer: X-Sum, X-Real-IP\r\nTransfer-Encoding: chunked\r\nConnection: close\r\n\r\n1\r\na\r\n0\r\nX-Sum: 1\r\nX-Real-IP: 192.0.2.1\r\n\r\n",
         )
         .await;
     assert!(
