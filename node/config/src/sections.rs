@@ -37,6 +37,7 @@ pub(super) mod saved;
 pub(super) mod sets;
 pub(super) mod site;
 pub(super) mod site_auth;
+mod site_protection;
 mod site_table;
 pub(super) mod sso;
 mod sso_bypass;

@@ -100,7 +100,8 @@ async fn compare(grants: &str) -> Result<usize> {
     ] {
         writeln!(
             config,
-            "[[site]]\nname = '{name}.test'\nagent = '{agent}'\ntarget = 'service:{service}'\n{more}"
+            "[[site]]\nname = '{name}.test'\nagent = '{agent}'\ntarget = 'service:{service}'\n\
+             ingresses = ['{plain}', '{secure}']\n{more}"
         )?;
     }
     fleet.write("denied", "user:mallory\n")?;

@@ -84,9 +84,18 @@ impl Generator {
         let agent = *["a-1", "a-*"].choose(&mut self.random).unwrap();
         let port = *PORTS.choose(&mut self.random).unwrap();
         let auth = self.auth();
+        let auth = self.sometimes(0.4, auth);
+        let mut ingresses = self.sometimes(0.4, format!("ingresses = ['0.0.0.0:{port}']\n"));
+        // The ingresses may differ in protection.
+        if auth.is_empty() && ingresses.is_empty() {
+            ingresses = format!(
+                "ingresses = {:?}\n",
+                PORTS.map(|port| format!("0.0.0.0:{port}"))
+            );
+        }
         format!("[[site]]\nname = '{name}'\nagent = '{agent}'\ntarget = '{target}'\n")
-            + &self.sometimes(0.4, auth)
-            + &self.sometimes(0.4, format!("ingresses = ['0.0.0.0:{port}']\n"))
+            + &auth
+            + &ingresses
             + &self.networks()
     }
 

@@ -20,9 +20,13 @@ async fn requests_are_admitted_by_the_address_of_their_client() -> Result {
             &format!("{TLS}\nallow_from = ['127.0.0.1', '127.0.0.8']"),
         ),
         format!("[[ingress]]\nkind = 'http'\nlisten = '{by_path}'\n{OFFICE}\n"),
-        site("shop", web.addr, ""),
-        site("shop", web.addr, &format!("path = '/admin'\n{OFFICE}")),
-        site("closed", web.addr, "allow_from = []"),
+        site("shop", web.addr, "open = true"),
+        site(
+            "shop",
+            web.addr,
+            &format!("path = '/admin'\nopen = true\n{OFFICE}"),
+        ),
+        site("closed", web.addr, "open = true\nallow_from = []"),
     ])?;
     let (admin, by_path) = (
         mesh.http("shop", "/admin"),

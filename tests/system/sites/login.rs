@@ -42,7 +42,11 @@ async fn no_request_passes_without_login() -> Result {
         ingress(mesh.secure, &format!("{TLS}\n{basic}")),
         ingress(mesh.plain, ""),
         format!("[[ingress]]\nkind = 'http'\nlisten = '{by_path}'\n{basic}\n"),
-        site("inherits", web.addr, ""),
+        site(
+            "inherits",
+            web.addr,
+            &format!("ingresses = ['{}']", mesh.secure),
+        ),
         site("own", web.addr, &basic),
         site("own", web.addr, "path = '/public'\nopen = true"),
         site(

@@ -207,6 +207,8 @@ section! {
         /// The networks whose clients are refused, even if they are in `allow_from`.
         deny_from: ClientNetworks = ClientNetworks::empty() => deny_from().live(),
         /// The ingresses that serve the site, each named by its `listen`.
+        ///
+        /// A site without `auth` or `open` needs it if the ingresses [differ in protection](http.md#private-sites).
         ingresses: Option<Vec<SocketAddr>> => listen_address()
             .list()
             .at_most(SITES_INGRESSES_MAX, "leave the key out to use all ingresses")

@@ -11,6 +11,7 @@ use super::https_ingress;
 use super::ingress_spec::IngressSpec;
 use super::site::{Site, SiteScheme, SiteSection};
 use super::site_auth::{check_login_url, find_login_url};
+use super::site_protection;
 use crate::IngressProtocol;
 use crate::WarningKind;
 use crate::checker::Checker;
@@ -72,6 +73,7 @@ pub(super) fn validate(
             .filter(|it| matches!(it.protocol, IngressProtocol::Sites { .. }));
         Vec::from_iter(of_kind.map(|it| it.listen))
     });
+    let compared = site_protection::compare(check, ingresses.unwrap_or_default());
     let mut sites = Vec::new();
     for (index, section) in sections.into_iter().enumerate() {
         let table = format!("site[{index}]");
@@ -80,9 +82,11 @@ pub(super) fn validate(
         } else {
             &addresses
         };
-        if let Some(site) = section.validate(check, &table, clusters, addresses.as_deref()) {
+        if let Some(mut site) = section.validate(check, &table, clusters, addresses.as_deref()) {
             let own = Vec::from_iter(serving.iter().copied().filter(|it| it.spec.serves(&site)));
-            check_access(check, &table, &site, &own);
+            if check_access(check, &table, &site, &own).is_some() {
+                site_protection::check_site(check, &table, &mut site, &compared);
+            }
             if let Some(ingresses) = ingresses {
                 site.warn_if_http_is_unserved(check, &table, ingresses);
             }
@@ -174,8 +178,14 @@ fn table_of(sites: impl Iterator<Item = Site>) -> Arc<SiteTable<Site>> {
     Arc::new(table)
 }
 
-/// Checks that the ingresses can authenticate the clients of a site, or that it is open on purpose.
-fn check_access(check: &mut Checker<'_>, table: &str, site: &Site, ingresses: &[SitesIngress<'_>]) {
+/// Checks that the ingresses can authenticate the clients of a site, or that it is open on purpose. Returns `None` after an
+/// error.
+fn check_access(
+    check: &mut Checker<'_>,
+    table: &str,
+    site: &Site,
+    ingresses: &[SitesIngress<'_>],
+) -> Option<()> {
     let mut plain = ingresses
         .iter()
         .map(|ingress| ingress.spec)
@@ -186,7 +196,7 @@ fn check_access(check: &mut Checker<'_>, table: &str, site: &Site, ingresses: &[
     match &site.auth {
         // Browsers send a ticket only over HTTPS.
         Some(AuthSpec::Sso(sso)) if sso.tokens.is_none() => {}
-        None => check_inherited_access(check, table, site, ingresses),
+        None => check_inherited_access(check, table, site, ingresses)?,
         Some(auth @ (AuthSpec::Tokens(_) | AuthSpec::Login(_) | AuthSpec::Sso(_))) => {
             if let Some(IngressSpec { listen, .. }) = plain.find(|spec| !is_loopback(spec.listen)) {
                 let (key, secrets) = match auth.login() {
@@ -206,7 +216,7 @@ fn check_access(check: &mut Checker<'_>, table: &str, site: &Site, ingresses: &[
                 "client_ca"
             };
             if !ingresses.is_empty() && plain.count() == ingresses.len() {
-                check.error(
+                return check.reject(
                     &format!("{table}.auth.{key}"),
                     "needs tls: a client presents its certificate during the TLS handshake",
                     "add tls = { cert = \"…\", key = \"…\" } to the ingress",
@@ -215,6 +225,7 @@ fn check_access(check: &mut Checker<'_>, table: &str, site: &Site, ingresses: &[
         }
         Some(AuthSpec::Open) => {}
     }
+    Some(())
 }
 
 fn check_inherited_access(
@@ -222,7 +233,7 @@ fn check_inherited_access(
     table: &str,
     site: &Site,
     ingresses: &[SitesIngress<'_>],
-) {
+) -> Option<()> {
     const WRITE_OPEN: &str = "write open = true if any client may use this site";
     let is_passthrough = site.scheme == SiteScheme::Passthrough;
     let open_key = full_key(table, "open");
@@ -231,12 +242,12 @@ fn check_inherited_access(
         let (listen, has_auth) = (spec.listen, spec.auth != AuthSpec::Open);
         if has_auth && is_passthrough {
             let what = "the ingress's auth cannot be checked for \"passthrough\"";
-            return check.error(&full_key(table, "scheme"), what, WRITE_OPEN);
+            return check.reject(&full_key(table, "scheme"), what, WRITE_OPEN);
         }
         if *is_open && denies_open {
             let what =
                 format!("does not protect the site, because the ingress at {listen} is open");
-            return check.error(&open_key, what, "add auth to the site, or remove this key");
+            return check.reject(&open_key, what, "add auth to the site, or remove this key");
         }
         if !has_auth && !is_open && !is_loopback(listen) {
             let what = format!(
@@ -250,9 +261,10 @@ fn check_inherited_access(
                     "add {AUTH_FORMS}, or open = true to accept every client, here or in the ingress"
                 )
             };
-            return check.error(&full_key(table, "name"), what, remedy);
+            return check.reject(&full_key(table, "name"), what, remedy);
         }
     }
+    Some(())
 }
 
 /// Warns about the names for which no ingress with TLS has a certificate. One ingress suffices, because they can

@@ -199,7 +199,8 @@ fn only_ingresses_with_the_same_change_share_a_line() {
         let ingresses = (1..).zip(keys);
         let ingresses =
             ingresses.map(|(port, keys)| ingress("sites", &format!("127.0.0.1:{port}"), keys));
-        String::from_iter(ingresses) + &site("a.test", "")
+        let all = "ingresses = ['127.0.0.1:1', '127.0.0.1:2', '127.0.0.1:3']";
+        String::from_iter(ingresses) + &site("a.test", all)
     };
     assert_eq!(
         of_sites(&files, &config([TOKENS; 3]), &config(["", TOKENS, ""])),
@@ -234,7 +235,7 @@ fn a_new_site_is_gained_only_where_the_networks_leave_an_address() {
         let mut found = of_sites(
             &files,
             &ingresses,
-            &(ingresses.clone() + &site("a.test", keys)),
+            &(ingresses.clone() + &site("a.test", &format!("open = true\n{keys}"))),
         );
         found.sort();
         assert_eq!(found, expected, "{keys}");

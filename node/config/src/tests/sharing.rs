@@ -3,7 +3,7 @@
 use std::fs;
 use std::sync::Arc;
 
-use crate::snapshot::SharedFiles;
+use crate::snapshot::{SavedSnapshot, SharedFiles};
 use crate::testing::{Files, ingress};
 use crate::{AuthFiles, AuthSpec, ProxySpec, RoleSpec};
 
@@ -100,6 +100,52 @@ fn a_follower_names_the_keys_that_no_source_of_its_version_sends() {
         let error = follow("", &copy.into()).unwrap_err();
         assert!(error.contains(expected), "{error}");
     }
+}
+
+#[test]
+fn a_follower_publishes_no_protected_site_of_a_snapshot() {
+    let site = "[[site]]\nname = 'a.test'\nagent = 'a1'\ntarget = 'service:web'\n";
+    let local = ingress("sites", "127.0.0.1:1", "");
+    let public = ingress("sites", "0.0.0.0:2", "open = true");
+    let office = ingress(
+        "sites",
+        "0.0.0.0:3",
+        "open = true\nallow_from = ['192.0.2.0/24']",
+    );
+    let copy_with = |ingresses: &[&str]| {
+        Arc::new(SharedFiles {
+            configs: vec!["a.toml".into()],
+            texts: [("a.toml".into(), ingresses.concat() + site)].into(),
+            ..SharedFiles::default()
+        })
+    };
+    for (copy, expected) in [
+        (copy_with(&[&public, &local]), &[1][..]),
+        (copy_with(&[&local, &office]), &[]),
+    ] {
+        let files = Files::new();
+        let saved = SavedSnapshot {
+            copy: Some(copy.clone()),
+            ..SavedSnapshot::default()
+        };
+        fs::create_dir(files.0.path().join("state")).unwrap();
+        files.write(
+            "state/snapshot.json",
+            &serde_json::to_string(&saved).unwrap(),
+        );
+        for spec in [follow("", &copy).unwrap(), load(&files, FOLLOWER).unwrap()] {
+            let ports: Vec<u16> = spec
+                .entrances()
+                .map(|entrance| entrance.ingress.listen.port())
+                .collect();
+            assert_eq!(ports, expected);
+        }
+    }
+    let error = follow(&public, &copy_with(&[&local])).unwrap_err();
+    assert!(
+        error.contains("differ in protection") && error.contains("at the source"),
+        "{error}"
+    );
 }
 
 #[test]

@@ -53,7 +53,7 @@ fn a_localhost_site_stays_on_loopback_unless_it_names_its_ingresses() {
         (&both, "web.localhost", "", &[1][..]),
         (&both, "*.localhost", "", &[1]),
         (&both, "localhost", "", &[1]),
-        (&both, "localhost.example.com", "", &[1, 2]),
+        (&both, "localhost.example.com", "open = true", &[1, 2]),
         (&both, "web.localhost", "ingresses = ['0.0.0.0:2']", &[2]),
         (&public, "web.localhost", "", &[2]),
         (&not_open, "web.localhost", "", &[1]),
@@ -78,6 +78,118 @@ fn a_localhost_site_stays_on_loopback_unless_it_names_its_ingresses() {
             error.contains(&format!("site[0].ingresses: {expected}")),
             "{error}"
         );
+    }
+}
+
+/// Returns a `sites` ingress that accepts every client unless `keys` have `auth`.
+fn sites_at(listen: &str, keys: &str) -> String {
+    let open = if keys.contains("auth") {
+        ""
+    } else {
+        "open = true"
+    };
+    ingress("sites", listen, &format!("{open}\n{keys}"))
+}
+
+#[test]
+fn a_site_must_choose_among_ingresses_that_differ_in_protection() {
+    const OFFICE: &str = "allow_from = ['192.0.2.0/24']";
+    const FRONT: &str = "trusted_proxies = ['127.0.0.1']";
+    let files = Files::new();
+    files.write("other.txt", "ann:fedcba9876543210");
+    let other_tokens = TOKENS.replace("tokens.txt", "other.txt");
+    let without_guests = format!("{OFFICE}\ndeny_from = ['192.0.2.128/25']");
+    let public = ("0.0.0.0:2", "");
+    for (first, second, difference) in [
+        (
+            ("0.0.0.0:1", TOKENS),
+            public,
+            "has auth.tokens_file, but 0.0.0.0:2 admits every client",
+        ),
+        (("0.0.0.0:1", LOGIN), public, "has auth.forward_auth, but"),
+        (("0.0.0.0:1", OFFICE), public, "has allow_from, but"),
+        (("127.0.0.1:1", ""), public, "admits only this host, but"),
+        (
+            ("127.0.0.1:1", FRONT),
+            public,
+            "admits the clients of a proxy in front, but",
+        ),
+        (
+            ("100.64.0.1:1", ""),
+            public,
+            "admits the private network of 100.64.0.1, but",
+        ),
+        (
+            ("[fd00::1]:1", ""),
+            ("10.0.0.1:2", ""),
+            "admits the private network of fd00::1, but",
+        ),
+        (
+            ("127.0.0.1:1", ""),
+            ("127.0.0.1:2", FRONT),
+            "admits only this host, but",
+        ),
+        (
+            ("0.0.0.0:1", TOKENS),
+            ("0.0.0.0:2", &other_tokens),
+            "has another auth.tokens_file than 0.0.0.0:2",
+        ),
+        (
+            ("0.0.0.0:1", OFFICE),
+            ("0.0.0.0:2", "allow_from = ['192.0.0.0/8']"),
+            "has another allow_from",
+        ),
+        (
+            ("0.0.0.0:1", &without_guests),
+            ("0.0.0.0:2", OFFICE),
+            "has another deny_from",
+        ),
+    ] {
+        let ingresses = sites_at(first.0, first.1) + &sites_at(second.0, second.1);
+        let load =
+            |keys: &str| files.load("proxy", &(ingresses.clone() + &site("a.test", keys)), &[]);
+        let errors = load("").unwrap_err().to_string();
+        let choice = format!("ingresses = [\"{}\"]", first.0);
+        for part in [
+            "site[0].name: a.test/ ",
+            &format!("{} {difference}", first.0),
+            &choice,
+        ] {
+            assert!(errors.contains(part), "{part}: {errors}");
+        }
+        for keys in [&choice, "open = true", TOKENS] {
+            load(keys).unwrap();
+        }
+    }
+}
+
+#[test]
+fn ingresses_with_the_same_protection_share_a_site() {
+    let files = Files::new();
+    for (first, second) in [
+        (("0.0.0.0:443", TLS), ("0.0.0.0:80", "")),
+        (
+            ("0.0.0.0:443", &*format!("{TLS}\n{TOKENS}")),
+            ("0.0.0.0:80", "redirect = true"),
+        ),
+        (("192.0.2.1:80", ""), ("[2001:db8::1]:80", "")),
+        (("10.0.0.1:80", ""), ("10.0.0.1:443", TLS)),
+        (("127.0.0.1:80", ""), ("[::1]:80", "")),
+        (("127.0.0.1:80", TOKENS), ("0.0.0.0:81", TOKENS)),
+        (
+            ("0.0.0.0:80", "deny_from = ['192.0.2.1']"),
+            ("0.0.0.0:81", "allow_from = ['0.0.0.0/0']"),
+        ),
+        (
+            ("0.0.0.0:80", "accept_proxy = ['10.0.0.1']"),
+            ("0.0.0.0:81", ""),
+        ),
+    ] {
+        files.proxy(&[
+            sites_at(first.0, first.1),
+            sites_at(second.0, second.1),
+            site("a.test", ""),
+        ]);
     }
 }
 
@@ -121,7 +233,12 @@ fn newer_keys_of_ingresses_are_reloaded() {
     };
     let tcp = "target = 'service:db'\nagent = 'a1'";
     for (kind, plain, key, extended) in [
-        ("http", "", "trusted_proxies", "trusted_proxies = []".into()),
+        (
+            "http",
+            "",
+            "trusted_proxies",
+            "trusted_proxies = ['::1']".into(),
+        ),
         ("socks5", "", "agent", "agent = 'a1'".into()),
         ("connect", "", "sticky", "sticky = true".into()),
         ("tcp", tcp, "agent", tcp.replace("a1", "a*")),

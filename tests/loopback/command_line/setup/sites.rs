@@ -96,11 +96,14 @@ fn the_warning_knows_networks_and_each_ingress() -> Result {
             None,
         ),
         (
-            site("a.test", "") + &office + &public,
+            site("a.test", "open = true") + &office + &public,
             Some("the ingress 0.0.0.0:8002"),
         ),
         // Both are also open at the ingress on loopback.
-        (site("a.test", "") + &site("b.test", "") + &office, None),
+        (
+            site("a.test", "open = true") + &site("b.test", "open = true") + &office,
+            None,
+        ),
     ] {
         fs::write(dir.join("first/shared/own.toml"), &config)?;
         let output = expect(
@@ -173,5 +176,29 @@ fn the_printed_steps_publish_an_https_service() -> Result {
         2,
         "both http and https",
     )?;
+    Ok(())
+}
+
+#[test]
+fn a_public_site_is_open_beside_a_protected_ingress() -> Result {
+    let temporary = tempfile::tempdir()?;
+    let dir = temporary.path();
+    set_up_proxy(dir)?;
+    let public = "[[ingress]]\nkind = 'sites'\nlisten = '0.0.0.0:8002'\nopen = true\n";
+    fs::write(dir.join("first/shared/own.toml"), public)?;
+    for (command, is_open) in [
+        ("site shop.test --agent a1 --target service:web", true),
+        ("password shop.test bob", false),
+        ("password shop.test --remove --public", true),
+    ] {
+        expect(
+            dir,
+            &format!("setup {command} --dir first"),
+            0,
+            "site-shop.test.toml",
+        )?;
+        let text = fs::read_to_string(dir.join("first/shared/site-shop.test.toml"))?;
+        assert_eq!(text.contains("open = true"), is_open, "{text}");
+    }
     Ok(())
 }

@@ -29,7 +29,7 @@ async fn only_named_http_targets_are_reached() -> Result {
             home("office", "allow_from = ['192.0.2.0/24']"),
             home("private", &format!("ingresses = ['{secure}']")),
             site("vault", web.addr, PASSTHROUGH),
-            site("shop", web.addr, ""),
+            site("shop", web.addr, TOKEN_AUTH),
         ])?;
         let get = |name| mesh.curl(&mesh.http(name, CHALLENGE), &[]);
         for name in ["home", "listed"] {

@@ -273,7 +273,14 @@ impl Passwords {
                 auth.remove("tokens_file");
                 auth.fmt();
             }
-            Some(_) | None => drop(site.remove("auth")),
+            Some(_) | None => {
+                site.remove("auth");
+                if proxy.spec.is_partly_public(name_and_path(&self.site).0)
+                    && !site.contains_key("ingresses")
+                {
+                    site.insert("open", toml_edit::value(true));
+                }
+            }
         }
         let who = self.principal("*");
         let is_own = |grant: &Table| {

@@ -107,6 +107,9 @@ pub(super) fn run(args: &SiteArgs) -> Result<(), CliError> {
         staged = passwords.plan_file(&mut plan, &host, &proxy, &text)?;
         visitor = Some(passwords.principal("visitor"));
     } else {
+        if login.is_none() && proxy.spec.is_partly_public(&name) {
+            text += "open = true\n";
+        }
         staged = stage(&mut plan, &proxy.file, &text)?;
         visitor = anonymous_visitor(&proxy);
     }

@@ -63,6 +63,11 @@ impl IngressSpec {
 }
 
 impl Site {
+    /// Lets only the ingresses at these addresses serve the site.
+    pub(crate) fn restrict_to(&mut self, addresses: Vec<SocketAddr>) {
+        self.ingresses = SiteIngresses::Named(addresses);
+    }
+
     /// Returns a value that is equal only for sites that the same ingresses serve.
     pub(crate) fn placement(&self) -> impl Ord {
         (&self.ingresses, self.http_target.is_some())
