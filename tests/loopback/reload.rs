@@ -6,6 +6,7 @@ mod denied_certificates;
 mod embedded;
 mod emptied;
 mod files;
+mod listeners;
 mod reported;
 mod restarts;
 mod revoking;

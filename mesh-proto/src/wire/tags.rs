@@ -31,6 +31,20 @@ impl FixedValue for [u8; 32] {
     }
 }
 
+impl FixedValue for bool {
+    fn to_bytes(self) -> Vec<u8> {
+        vec![self.into()]
+    }
+
+    fn from_bytes(bytes: &[u8]) -> Option<Self> {
+        match bytes {
+            [0] => Some(false),
+            [1] => Some(true),
+            _ => None,
+        }
+    }
+}
+
 macro_rules! fixed_integers {
     ($($integer:ty),+) => {$(
         impl FixedValue for $integer {
@@ -154,6 +168,11 @@ tags! {
 
     /// A flag: the target must not be the alias of a service.
     NO_ALIAS = 11;
+
+    /// For the client of an ingress: whether a site or a port has chosen the target, and not the client. Ignore it
+    /// unless a peer sent the dial.
+    #[doc(hidden)]
+    PUBLISHED = 12 => with_published_target, has_published_target: bool;
 }
 
 tags! {

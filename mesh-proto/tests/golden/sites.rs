@@ -385,6 +385,12 @@ fn client_of_a_dial() {
     of_wildcard.forbid_alias();
     assert_eq!(of_wildcard.ext, [(11, vec![])]);
     assert!(of_wildcard.forbids_alias() && !dial.forbids_alias());
+    assert_eq!(dial.has_published_target(), None);
+    for (is_published, byte) in [(false, 0), (true, 1)] {
+        let dial = dial.clone().with_published_target(is_published);
+        assert_eq!(dial.ext, [(12, vec![byte])]);
+        assert_eq!(dial.has_published_target(), Some(is_published));
+    }
     let mut v6 = vec![0; 16];
     v6[15] = 1;
     for (address, bytes) in [("192.0.2.7", vec![192, 0, 2, 7]), ("::1", v6)] {

@@ -55,7 +55,7 @@ impl AgentContext {
     }
 
     /// Applies the parts of a new config of the same identity that a running agent can change. Open connections
-    /// continue, except those to proxies that the new config does not trust, and those that `end_revoked` ends.
+    /// continue, except those to proxies that the new config does not trust, and those that it no longer allows.
     pub fn reload(&self, new: AgentSpec) -> Reloaded {
         let (config, reloaded) = self.config().apply_reload(new);
         sso::warn_of_renaming(&self.identity, &config.keys.sso);

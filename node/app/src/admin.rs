@@ -16,6 +16,7 @@ mod log;
 mod mesh;
 mod node;
 mod page;
+mod rebind;
 mod rights;
 mod shared_config;
 mod state;
@@ -25,12 +26,13 @@ mod whole_mesh;
 use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use axum::Router;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodFilter, get, on};
-use mesh_config::{AdminListen, CommonSpec};
+use mesh_config::{AdminListen, CommonSpec, MetricsConfig};
 use mesh_io::http::serve;
 pub(crate) use mesh_io::http::serve::CLOSE_GRACE;
 use mesh_io::tasks::Tasks;
@@ -47,9 +49,10 @@ use self::clients::{AdminPort, AdminSocket};
 #[allow(deprecated)]
 pub use self::drain::DrainAsk;
 pub use self::drain::{DrainControl, DrainStateError};
-pub(crate) use self::guard::AdminAuth;
-use self::guard::{Guard, protect_socket};
+use self::guard::{AdminAuth, Guard, protect_socket};
 pub(crate) use self::page::routes as page;
+pub(crate) use self::rebind::ListenerControl;
+use self::rebind::{AdminSettings, BoundListener};
 pub(crate) use self::state::{ApiState, Node};
 
 const LOG_TARGET: &str = "node::admin";
@@ -162,9 +165,19 @@ impl Readiness {
 /// Listeners that are bound, but do not serve yet.
 #[derive(Debug)]
 pub(crate) struct Listeners {
-    metrics: Option<(TcpListener, SocketAddr)>,
+    metrics: Option<MetricsListener>,
     admin: Option<AdminListener>,
-    default_socket: Option<AdminSocket>,
+    default_socket: Option<(AdminSocket, PathBuf)>,
+    pub(crate) control: ListenerControl,
+}
+
+#[derive(Debug)]
+struct MetricsListener(TcpListener, SocketAddr);
+
+impl BoundListener for MetricsListener {
+    fn address(&self) -> Option<SocketAddr> {
+        Some(self.1)
+    }
 }
 
 #[derive(Debug)]
@@ -173,33 +186,57 @@ enum AdminListener {
     Unix(AdminSocket),
 }
 
+impl BoundListener for AdminListener {
+    fn address(&self) -> Option<SocketAddr> {
+        match self {
+            Self::Tcp(port, _) => Some(port.address),
+            Self::Unix(_) => None,
+        }
+    }
+}
+
+impl BoundListener for AdminSocket {
+    fn address(&self) -> Option<SocketAddr> {
+        None
+    }
+}
+
 /// Binds the configured listeners on `runtime`.
 pub(crate) async fn bind(config: &CommonSpec, runtime: &Handle) -> Result<Listeners, AdminError> {
     let _entered = runtime.enter();
-    let metrics = match &config.metrics {
-        Some(metrics) => Some(bind_tcp(metrics.listen, "metrics.listen")?),
-        None => None,
-    };
-    let admin = match &config.admin {
-        Some(admin) => Some(match &admin.listen {
-            AdminListen::Tcp(address) => {
-                let port = AdminPort::bind(*address).map_err(|error| AdminError::Bind {
-                    address: *address,
-                    key: "admin.listen",
-                    error,
-                })?;
-                let guard = Guard::new(port.address, admin.auth.clone());
-                AdminListener::Tcp(port, guard)
-            }
-            AdminListen::Unix(path) => AdminListener::Unix(bind_unix(path)?),
-        }),
-        None => None,
-    };
+    let control = ListenerControl::new(config);
     Ok(Listeners {
-        metrics,
-        admin,
-        default_socket: None,
+        metrics: bind_metrics(config.metrics.as_ref())?,
+        admin: bind_admin(&control.admin.settings.now())?,
+        control,
     })
+}
+
+fn bind_metrics(config: Option<&MetricsConfig>) -> Result<Option<MetricsListener>, AdminError> {
+    let Some(config) = config else {
+        return Ok(None);
+    };
+    let (listener, address) = bind_tcp(config.listen, "metrics.listen")?;
+    Ok(Some(MetricsListener(listener, address)))
+}
+
+fn bind_admin(settings: &AdminSettings) -> Result<Option<AdminListener>, AdminError> {
+    let Some(admin) = &settings.config else {
+        return Ok(None);
+    };
+    Ok(Some(match &admin.listen {
+        AdminListen::Tcp(address) => {
+            let port = AdminPort::bind(*address).map_err(|error| AdminError::Bind {
+                address: *address,
+                key: "admin.listen",
+                error,
+            })?;
+            let mut guard = Guard::new(port.address, admin.auth.clone());
+            guard.auth = settings.auth.clone();
+            AdminListener::Tcp(port, guard)
+        }
+        AdminListen::Unix(path) => AdminListener::Unix(bind_unix(path)?),
+    }))
 }
 
 fn bind_tcp(
@@ -235,7 +272,7 @@ impl Listeners {
         match AdminSocket::bind(path) {
             Ok(socket) => {
                 tracing::info!(target: LOG_TARGET, path = %path.display(), "commands reach this node at its default socket");
-                self.default_socket = Some(socket);
+                self.default_socket = Some((socket, path.to_owned()));
             }
             Err(error) => {
                 tracing::info!(target: LOG_TARGET, path = %path.display(), %error, "cannot listen on the default socket; for commands such as `mesh status`, set admin.listen");
@@ -243,64 +280,62 @@ impl Listeners {
         }
     }
 
-    /// Whether a listener serves the API.
-    pub(crate) fn has_admin(&self) -> bool {
-        self.admin.is_some() || self.default_socket.is_some()
-    }
-
-    /// Whether there is a listener that serves metrics, as both do.
-    pub(crate) fn has_any(&self) -> bool {
-        self.metrics.is_some() || self.admin.is_some()
-    }
-
-    pub(crate) fn admin_addr(&self) -> Option<SocketAddr> {
-        match &self.admin {
-            Some(AdminListener::Tcp(port, _)) => Some(port.address),
-            Some(AdminListener::Unix(..)) | None => None,
-        }
-    }
-
-    /// Returns the authentication of the admin listener, if that uses TCP.
-    pub(crate) fn auth(&self) -> Option<AdminAuth> {
-        match &self.admin {
-            Some(AdminListener::Tcp(_, guard)) => Some(guard.auth.clone()),
-            Some(AdminListener::Unix(..)) | None => None,
-        }
-    }
-
-    pub(crate) fn metrics_addr(&self) -> Option<SocketAddr> {
-        self.metrics.as_ref().map(|(_, address)| *address)
-    }
-
-    /// Serves until `stop` is cancelled.
+    /// Serves until `stop` is cancelled. `api` is called for each admin listener that is opened.
     pub(crate) fn serve(
         self,
         tasks: &mut Tasks,
         runtime: &Handle,
         registry: &Registry,
         readiness: &Readiness,
-        api: Router,
+        api: impl Fn() -> Router + Send + Sync + 'static,
         stop: &CancellationToken,
     ) {
         let routes = routes(registry, readiness);
-        if let Some(socket) = self.default_socket {
-            let served = serve::serve(socket, protect_socket(api.clone()), stop.clone());
+        let api = Arc::new(api);
+        if let Some((socket, path)) = self.default_socket {
+            let api = api.clone();
+            let served = self.control.default_socket.run(
+                Some(socket),
+                move |listen| Ok(rebind_default_socket(&path, listen.as_ref())),
+                move |socket, stop| Box::pin(serve::serve(socket, protect_socket(api()), stop)),
+                stop.clone(),
+            );
             tasks.spawn_on(served, runtime);
         }
-        let all = routes.clone().merge(api);
-        if let Some((listener, _)) = self.metrics {
-            tasks.spawn_on(serve::serve(listener, routes, stop.clone()), runtime);
-        }
-        match self.admin {
-            Some(AdminListener::Tcp(listener, guard)) => {
-                let served = serve::serve(listener, guard.protect(all), stop.clone());
-                tasks.spawn_on(served, runtime);
+        let of_metrics = routes.clone();
+        let metrics = self.control.metrics.run(
+            self.metrics,
+            |config| bind_metrics(config.as_ref()),
+            move |listener, stop| Box::pin(serve::serve(listener.0, of_metrics.clone(), stop)),
+            stop.clone(),
+        );
+        tasks.spawn_on(metrics, runtime);
+        let admin = self.control.admin.run(
+            self.admin,
+            bind_admin,
+            move |listener, stop| Box::pin(listener.serve(routes.clone().merge(api()), stop)),
+            stop.clone(),
+        );
+        tasks.spawn_on(admin, runtime);
+    }
+}
+
+/// The default socket gives way to a TCP listener, which may require a token, and to `admin.listen` with its own path.
+fn rebind_default_socket(path: &Path, listen: Option<&AdminListen>) -> Option<AdminSocket> {
+    match listen {
+        Some(AdminListen::Tcp(_)) => None,
+        Some(AdminListen::Unix(configured)) if configured == path => None,
+        Some(AdminListen::Unix(_)) | None => AdminSocket::bind(path).ok(),
+    }
+}
+
+impl AdminListener {
+    async fn serve(self, all: Router, stop: CancellationToken) {
+        match self {
+            Self::Tcp(port, guard) => serve::serve(port, guard.protect(all), stop).await,
+            Self::Unix(socket) => {
+                serve::serve(socket, protect_socket(all), stop).await;
             }
-            Some(AdminListener::Unix(listener)) => {
-                let served = serve::serve(listener, protect_socket(all), stop.clone());
-                tasks.spawn_on(served, runtime);
-            }
-            None => {}
         }
     }
 }

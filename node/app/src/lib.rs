@@ -19,7 +19,7 @@ mod tests;
 
 use std::net::SocketAddr;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use axum::Router;
 use certs::Credentials;
@@ -132,10 +132,8 @@ pub enum BuildError {
 pub struct Bound {
     pub(crate) role: Role,
     registry: Registry,
-    admin_addr: Option<SocketAddr>,
-    metrics_addr: Option<SocketAddr>,
+    listeners: admin::ListenerControl,
     readiness: Readiness,
-    admin_auth: Option<admin::AdminAuth>,
     log: Option<Log>,
     config_text: Arc<Live<String>>,
     change_check: LiveChangeCheck,
@@ -220,31 +218,27 @@ pub async fn start_with_socket(
         }
     };
     let problems = problems::gauge(&registry)?;
-    let admin_addr = listeners.admin_addr();
-    let metrics_addr = listeners.metrics_addr();
-    let admin_auth = listeners.auth();
+    let control = listeners.control.clone();
     let stop_servers = CancellationToken::new();
     let drain = DrainControl::new();
     let config_text = Arc::new(Live::new(config_text));
     let change_check = Arc::new(Live::new(None));
     let observed = node.clone();
+    let state = admin::ApiState {
+        node: node.clone(),
+        drain: drain.clone(),
+        log: log.clone(),
+        registry: registry.clone(),
+        config_text: config_text.clone(),
+        change_check: change_check.clone(),
+    };
     // An agent without an admin listener needs no routes, and one process may run thousands of agents.
-    let mut routes = Router::new();
-    if listeners.has_admin() || matches!(role, Role::Proxy(_)) {
-        let page = admin::page(node.clone(), stop_servers.clone());
-        let api = admin::api(admin::ApiState {
-            node,
-            drain: drain.clone(),
-            log: log.clone(),
-            registry: registry.clone(),
-            config_text: config_text.clone(),
-            change_check: change_check.clone(),
-        });
-        if let Role::Proxy(proxy) = &role {
-            proxy.set_admin_routes(api.clone());
-        }
-        routes = api.merge(page);
+    let api = LazyLock::new(move || admin::api(state));
+    if let Role::Proxy(proxy) = &role {
+        proxy.set_admin_routes(Router::clone(&api));
     }
+    let stop = stop_servers.clone();
+    let routes = move || Router::clone(&api).merge(admin::page(node.clone(), stop.clone()));
     let mut servers = Tasks::new("admin listener");
     if let Some(log) = log.clone() {
         let stop = stop_servers.clone();
@@ -254,7 +248,12 @@ pub async fn start_with_socket(
         servers.spawn_on(expiry, &runtimes.admin);
     }
     let stop = stop_servers.clone();
-    let watched = problems::watch(move || observed.problems(), problems, listeners.has_any());
+    let configured = control.clone();
+    let watched = problems::watch(
+        move || observed.problems(),
+        problems,
+        move || configured.has_any(),
+    );
     let watched = async move {
         stop.run_until_cancelled(watched).await;
     };
@@ -270,10 +269,8 @@ pub async fn start_with_socket(
     Ok(Bound {
         role,
         registry,
-        admin_addr,
-        metrics_addr,
+        listeners: control,
         readiness,
-        admin_auth,
         log,
         config_text,
         change_check,
@@ -306,13 +303,13 @@ impl Bound {
     /// Returns the bound address of the admin listener, or `None` if it is a Unix socket or absent.
     #[must_use]
     pub fn admin_addr(&self) -> Option<SocketAddr> {
-        self.admin_addr
+        self.listeners.admin_addr()
     }
 
     /// Returns the bound address of the metrics listener, if there is one.
     #[must_use]
     pub fn metrics_addr(&self) -> Option<SocketAddr> {
-        self.metrics_addr
+        self.listeners.metrics_addr()
     }
 
     /// Returns the readiness that `/readyz` reports.

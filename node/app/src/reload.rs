@@ -15,7 +15,7 @@ use mesh_link::observe::problems::{LastReload, Rejection};
 use mesh_link::renewal::RenewalHistory;
 
 use super::{Bound, Role};
-use crate::admin::AdminAuth;
+use crate::admin::ListenerControl;
 
 /// A reload was rejected. The node keeps its config.
 #[derive(Debug, thiserror::Error)]
@@ -65,8 +65,8 @@ pub(crate) type LiveChangeCheck = Arc<Live<Option<Arc<dyn ChangeCheck>>>>;
 
 impl Bound {
     /// Applies the settings that a running node can change. The others take effect at the next start. Open
-    /// connections continue, except those to peers that the new settings do not trust, and those that `end_revoked`
-    /// ends. An error changes nothing.
+    /// connections continue, except those to peers that the new settings do not trust, and those that they no
+    /// longer allow. An error changes nothing.
     ///
     /// # Errors
     /// Returns a [`ReloadError`] if the settings do not fit the running node.
@@ -95,7 +95,7 @@ impl Bound {
                 Role::Proxy(proxy) => RoleHandle::Proxy(Box::new(proxy.reload_handle())),
                 Role::Agent(agent) => RoleHandle::Agent(agent.shared()),
             },
-            admin_auth: self.admin_auth.clone(),
+            listeners: self.listeners.clone(),
             log: self.log.clone(),
             config_text: self.config_text.clone(),
             change_check: self.change_check.clone(),
@@ -107,7 +107,7 @@ impl Bound {
 #[derive(Debug)]
 pub struct ReloadHandle {
     role: RoleHandle,
-    admin_auth: Option<AdminAuth>,
+    listeners: ListenerControl,
     log: Option<Log>,
     pub config_text: Arc<Live<String>>,
     change_check: LiveChangeCheck,
@@ -172,7 +172,7 @@ impl ReloadHandle {
             RoleHandle::Proxy(proxy) => proxy.limit_auth(files)?,
             RoleHandle::Agent(agent) => agent.limit_auth(files),
         }
-        self.update_admin_auth();
+        self.listeners.apply(&self.common());
         Ok(())
     }
 
@@ -219,7 +219,7 @@ impl ReloadHandle {
                 return Err(ReloadError::Role);
             }
         };
-        self.update_admin_auth();
+        self.listeners.apply(&self.common());
         match &self.log {
             Some(log) => {
                 if let Err(error) = log.configure(&log_filter) {
@@ -230,12 +230,6 @@ impl ReloadHandle {
             None => reloaded.changed.retain(|key| key != "log.level"),
         }
         Ok(reloaded)
-    }
-
-    fn update_admin_auth(&self) {
-        if let (Some(auth), Some(admin)) = (&self.admin_auth, self.common().admin) {
-            auth.replace(admin.auth);
-        }
     }
 
     fn common(&self) -> CommonSpec {

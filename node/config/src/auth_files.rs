@@ -1,5 +1,4 @@
-//! Applies removals from the files of `tokens_file` and `client_ca` that a reload has not applied: because it was
-//! rejected, or because a listener keeps its previous `auth` until a restart.
+//! Applies removals from the files of `tokens_file` and `client_ca` when a reload was rejected.
 //!
 //! A token or an authority is in force if a valid config has loaded it, and its file still has it.
 
@@ -110,7 +109,6 @@ impl<C: RoleConfig> NodeSpec<C> {
         ingresses
             .chain(sites)
             .chain(&admin)
-            .chain(&self.unbound_auth)
             .filter_map(file_of)
             .collect()
     }
@@ -137,7 +135,6 @@ impl<C: RoleConfig> NodeSpec<C> {
         let sites = Arc::make_mut(&mut self.sites).iter_mut();
         ingresses
             .chain(sites.filter_map(|site| site.auth.as_mut()))
-            .chain(&mut self.unbound_auth)
             .for_each(|auth| edit_list(auth, &mut limit));
         if let Some(admin) = &mut self.base.common_mut().admin {
             let mut auth = admin.auth.clone().into();

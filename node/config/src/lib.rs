@@ -159,7 +159,7 @@ pub use sections::ingress_port::{PortSpec, UdpSpec};
 pub use sections::ingress_spec::{IngressProtocol, IngressSpec};
 pub use sections::ingress_tls::IngressCertificate;
 pub use sections::kubernetes_access::AccessRule;
-pub use sections::listeners::ListenRange;
+pub use sections::listeners::{ListenRange, listens_at};
 pub use sections::log::LOG_FILE_BYTES_DEFAULT;
 pub use sections::login::LoginService;
 pub use sections::proxy::{ProxyBase, ProxyKeys};

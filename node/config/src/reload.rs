@@ -190,6 +190,7 @@ mod tests {
                 "tls.cert",
                 "quic.keepalive",
                 "log.level",
+                "metrics.listen",
                 "proxy.peers",
                 "proxy.dial_deadline",
                 "ingress[0].auth",
@@ -199,10 +200,7 @@ mod tests {
                 "ingress (without 127.0.0.1:1)",
             ]
         );
-        assert_eq!(
-            reloaded.needs_restart,
-            ["quic.mtu_max", "log.format", "metrics.listen",]
-        );
+        assert_eq!(reloaded.needs_restart, ["quic.mtu_max", "log.format"]);
         assert_eq!(applied.common.quic.mtu_max, now.common.quic.mtu_max);
         assert_eq!(applied.dial_deadline, new.dial_deadline);
         let listens = |config: &ProxySpec| -> Vec<u16> {
@@ -219,29 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn conflicting_ingress_addresses_need_a_restart() {
-        let authority = authority();
-        let own = credentials(&authority, authority.ca_pem(), Kind::Proxy);
-        let mut now = ProxyConfig::new(own, "blue".parse().unwrap());
-        now.ingresses = vec![http("127.0.0.1:1"), http("0.0.0.0:2"), http("127.0.0.1:3")];
-        let mut new = now.clone();
-        new.ingresses = vec![http("[::]:1"), http("127.0.0.1:2"), http("127.0.0.2:3")];
-        let (applied, reloaded) = proxy(now).apply_reload(proxy(new));
-        assert_eq!(
-            reloaded.needs_restart,
-            ["ingress[0].listen", "ingress[1].listen"]
-        );
-        assert_eq!(
-            reloaded.changed,
-            ["ingress[2]", "ingress (without 127.0.0.1:3)"]
-        );
-        let listens: Vec<_> = applied.ingresses.iter().map(|it| it.listen).collect();
-        let expected = ["127.0.0.1:1", "0.0.0.0:2", "127.0.0.2:3"];
-        assert_eq!(listens, expected.map(|address| address.parse().unwrap()));
-    }
-
-    #[test]
-    fn ingress_tls_can_be_renewed_but_not_enabled() {
+    fn ingress_tls_can_be_renewed_and_enabled() {
         let authority = authority();
         let own = credentials(&authority, authority.ca_pem(), Kind::Proxy);
         let tls = |not_after| {
@@ -258,9 +234,8 @@ mod tests {
         new.ingresses[0].tls = tls(2);
         new.ingresses[1].tls = tls(2);
         let (applied, reloaded) = proxy(now).apply_reload(proxy(new));
-        assert_eq!(reloaded.changed, ["ingress[0].tls"]);
-        assert_eq!(reloaded.needs_restart, ["ingress[1].tls"]);
-        assert!(!applied.ingresses[1].has_tls());
+        assert_eq!(reloaded.changed, ["ingress[0].tls", "ingress[1].tls"]);
+        assert!(applied.ingresses[1].has_tls());
     }
 
     #[test]

@@ -155,7 +155,6 @@ impl TokenTable {
     /// Returns the tokens that both tables have under the same name.
     pub(crate) fn intersection(&self, other: &Self) -> Self {
         let mut by_digest = self.by_digest.clone();
-        by_digest.extend(self.withdrawn.clone());
         by_digest.retain(|digest, name| other.by_digest.get(digest) == Some(&*name));
         Self {
             file: other.file.clone(),

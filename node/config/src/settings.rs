@@ -91,11 +91,11 @@ impl Settings {
         self
     }
 
-    /// Sets `proxy.end_revoked` or `agent.end_revoked`: whether a reload ends the streams that the node would now refuse.
+    /// Sets `agent.end_revoked`: whether an agent ends the streams that it no longer allows at once, and not after 60 s.
+    /// A proxy always does.
     pub fn set_end_revoked(&mut self, ends: bool) -> &mut Self {
-        match &mut self.0.base {
-            RoleBase::Proxy(proxy) => proxy.end_revoked = ends,
-            RoleBase::Agent(agent) => agent.end_revoked = ends,
+        if let RoleBase::Agent(agent) = &mut self.0.base {
+            agent.end_revoked = ends;
         }
         self
     }

@@ -11,7 +11,7 @@ use super::sections::grant::GrantOrigins;
 use super::sections::sets::Sets;
 use super::sections::stored::NodeKeys;
 use super::{
-    AgentBase, AuthSpec, CommonSpec, DenyList, HealthCheck, IngressSpec, ProxyBase, Reloaded,
+    AgentBase, CommonSpec, DenyList, HealthCheck, IngressSpec, ProxyBase, Reloaded,
     RenewalSettings, Role, RoleBase, SessionsConfig, Settings, Sharing, Site, TransportSettings,
 };
 
@@ -33,8 +33,6 @@ pub struct NodeSpec<C> {
     pub keys: NodeKeys,
     /// The ingresses of a proxy, in the order of the config.
     pub ingresses: Vec<IngressSpec>,
-    /// The `auth` of the ingresses that were added too late in a drain to listen.
-    pub unbound_auth: Vec<AuthSpec>,
     /// The sites of a proxy.
     pub sites: Arc<SiteTable<Site>>,
     /// `[sets]`, for the report of a reload. The patterns that name a set contain its members.
@@ -110,7 +108,6 @@ impl<C> NodeSpec<C> {
             renewal: self.renewal,
             keys: self.keys,
             ingresses: self.ingresses,
-            unbound_auth: self.unbound_auth,
             sites: self.sites,
             sets: self.sets,
             has_default_identity_limit: self.has_default_identity_limit,

@@ -223,7 +223,7 @@ impl Acme {
         for (ingress, anonymous) in ingresses.filter(|(ingress, _)| ingress.acme.is_some()) {
             wanted.on_demand.add_ingress(ingress, anonymous);
             wanted.settings.clone_from(&ingress.acme);
-            // A reload can add wildcards while the ingress keeps `acme` until a restart.
+            // The settings of a program are not validated, and can have wildcards.
             let names = ingress.uncertified_names(sites).into_iter();
             wanted.names.extend(
                 names

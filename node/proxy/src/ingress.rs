@@ -50,7 +50,7 @@ pub(super) use self::client_rates::ClientRates;
 pub(super) use self::http::target_tls;
 use self::ports::{BoundPorts, Listeners};
 use self::running::{ConfigEntry, PreparedIngress};
-pub(super) use self::running::{Ingresses, RunningPort};
+pub(super) use self::running::{Ingresses, PreparedIngresses, RunningPort};
 pub(super) use self::shards::Shards;
 use self::tls::ClientTls;
 pub(super) use self::tls_context::TargetConfigs;
@@ -163,6 +163,8 @@ pub(super) struct Ingress {
     /// The name in the principal, the log and the metrics.
     name: ListenRange,
     ports: BoundPorts,
+    /// It has the address of `quic.websocket_listen`, or has taken that port over from an ingress that had it.
+    has_node_port: bool,
     /// The principal of users that are not authenticated. For a site, apply [`Actor::choosing_target`].
     anonymous: Actor,
     /// For an ingress with `redirect` and trusted proxies: the one to which it redirects.
@@ -187,8 +189,17 @@ impl Ingress {
 
     /// Returns whether nodes open their WebSockets on this port.
     fn accepts_nodes(&self) -> bool {
-        let config = &self.settings().config;
-        self.context.websocket.port.address == Some(self.address) && config.can_accept_nodes()
+        self.has_node_port && self.settings().config.can_accept_nodes()
+    }
+
+    /// Returns the address at which `socket` was accepted, on the port that is `offset` above the first.
+    fn local_address(&self, socket: &dyn Socket, offset: u16) -> SocketAddr {
+        let bound = SocketAddr::new(self.address.ip(), self.address.port() + offset);
+        if bound.ip().is_unspecified() {
+            socket.local_addr().unwrap_or(bound)
+        } else {
+            bound
+        }
     }
 
     /// Completes when the proxy drains, or when the ingress is removed from the config.
@@ -292,7 +303,8 @@ async fn serve<S: ServeConnection>(
         };
         match accepted {
             (offset, Ok(socket)) => {
-                let permit = ingress.count_connection(&connections);
+                let local = ingress.local_address(&*socket, offset);
+                let permit = ingress.count_connection(local, &connections);
                 let (ingress, server) = (ingress.clone(), server.for_port(offset));
                 let serve = move |socket| async move {
                     let socket = ingress.accept_proxy_header(socket).await;

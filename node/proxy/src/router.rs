@@ -278,7 +278,6 @@ impl Router {
 
         // A reload checks the open streams again, but one during this dial could not see the new stream yet.
         if version != self.settings.access_changes.version()
-            && self.settings.config().end_revoked
             && let Ok(stream) = &result
             && let Err(why) = self.check_open(request, stream.direct_peer())
         {

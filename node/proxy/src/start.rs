@@ -52,7 +52,7 @@ use crate::directory::members::SharedMembership;
 use crate::directory::peer_links::PeerLinks;
 use crate::health::isolation::IsolationMonitor;
 use crate::ingress::visitors::Visitors;
-use crate::ingress::{self, ClientRates, IngressContext, Ingresses, Shards};
+use crate::ingress::{self, ClientRates, IngressContext, Ingresses, PreparedIngresses, Shards};
 use crate::listen::admission::Admission;
 use crate::listen::websocket::WebSocketServer;
 use crate::listen::{listen, server_config};
@@ -279,14 +279,13 @@ impl Proxy {
                         ..ProxySpec::clone(&config)
                     },
                 );
-                (Vec::new(), settings.config())
+                (PreparedIngresses::default(), settings.config())
             }
             prepared => (prepared?, config),
         };
         // All listeners and tasks except the acceptors run on the first shard.
         let _entered = first.enter();
-        let is_shared = prepared.iter().any(|ingress| ingress.accepts_nodes());
-        if !is_shared {
+        if !prepared.accept_nodes() {
             websocket.bind()?;
         }
         ingresses.replace(prepared, &config);

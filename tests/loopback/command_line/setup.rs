@@ -109,7 +109,7 @@ fn runs_can_be_repeated_and_overwrite_nothing() -> Result {
     Ok(())
 }
 
-/// A running proxy applies the grants at once, and keeps its IPv4 listeners until it restarts.
+/// A proxy that has not been upgraded applies the grants at once, and keeps its IPv4 listeners until it restarts.
 #[test]
 fn adding_ipv6_keeps_the_grants_of_the_former_listeners() -> Result {
     let temporary = tempfile::tempdir()?;

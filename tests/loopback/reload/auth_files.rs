@@ -1,4 +1,4 @@
-//! Tokens files whose config is rejected, or waits for a restart.
+//! Tokens files whose config is rejected.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -99,12 +99,10 @@ async fn a_deleted_file_accepts_no_one_unless_the_config_names_another() -> Resu
 }
 
 #[tokio::test]
-async fn removed_auth_stays_until_the_restart_and_follows_removals() -> Result {
+async fn removed_auth_applies_at_once() -> Result {
     let mut it = AdminNode::start().await?;
-    it.reload("", "", "needs a restart: admin.auth")?;
-    it.accepts(&["ann", "bob"]).await?;
-    it.node.replace_file("tokens", &lines(&["ann"]))?;
-    it.accepts(&["ann"]).await
+    it.reload("", "", "changed: admin.auth")?;
+    it.accepts(&["ann", "bob", "eve"]).await
 }
 
 #[tokio::test]

@@ -119,7 +119,7 @@ async fn running_nodes_follow_their_files() -> Result {
     p1.stop()
 }
 
-/// Listeners of a proxy are added and removed at run time, and open connections continue.
+/// Listeners of a proxy are added and removed at run time.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn ingresses_are_added_and_removed() -> Result {
     let pki = Pki::new("test.example.com")?;
@@ -150,18 +150,18 @@ async fn ingresses_are_added_and_removed() -> Result {
     })
     .await?;
     ensure!(p1.metric(&connections(first)).await.is_err());
-    connection.check().await?;
+    connection.expect_reset().await?;
     // A reload without a change writes only a debug line, which shows that the new log level applies.
     p1.configure(&(with(second) + &log("debug")))?;
     p1.process.wait_for_log("DEBUG")?;
 
-    // The new address includes the port of an open listener, which needs a restart. The rest of the file is applied.
+    // The new address includes the port of an open listener.
     let everywhere = format!("0.0.0.0:{}", second.port());
     let wide = with(second).replace(&second.to_string(), &everywhere);
     p1.configure(&format!("{wide}open = true\n"))?;
-    p1.process.wait_for_log(
-        "reloaded the config: changed: log.level; needs a restart: ingress[1].listen",
-    )?;
+    p1.process.wait_for_log(&format!(
+        "reloaded the config: changed: log.level, ingress[1], ingress (without {second})"
+    ))?;
 
     // If one listener cannot be opened, nothing in the file is applied.
     let taken = port(echo.addr, echo.addr);
@@ -171,7 +171,7 @@ async fn ingresses_are_added_and_removed() -> Result {
     p1.wait_for_metric(RELOADED, 0.0).await?;
     EchoConnection::connect(second).await?;
 
-    // The first listener returns while a former connection to it is still open. HTTP clients are asked to close theirs.
+    // The first listener returns. HTTP clients are asked to close their connections.
     let (bare, _) = base
         .split_once("[[ingress]]")
         .context("the config has no ingress")?;
@@ -183,15 +183,13 @@ async fn ingresses_are_added_and_removed() -> Result {
         Ok(())
     })
     .await?;
-    // The HTTP connection may still get one response.
     let ended = async {
         while kept.ask(get()?).await.is_ok() {}
         Ok::<_, anyhow::Error>(())
     };
     tokio::time::timeout(probe::PATIENCE, ended).await??;
-    connection.check().await?;
     again.check().await?;
-    drop((connection, again));
+    drop(again);
     a1.stop()?;
     p1.stop()
 }

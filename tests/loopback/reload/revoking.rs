@@ -1,7 +1,7 @@
-//! Each way to take access away, against each way in, in each state of the node. [`Removal::effect`] is what
-//! "Revoking access" in `docs/reference/security.md` lists for nodes without `end_revoked`.
+//! Each way to take access away, against each way in, in each state of the node. A removal refuses new connections, and
+//! ends the open ones.
 
-mod end_revoked;
+mod still_allowed;
 mod ways;
 
 use std::fs;
@@ -45,15 +45,6 @@ enum State {
     BrokenConfig,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Effect {
-    None,
-    /// New connections are refused, and open ones continue.
-    Refuses,
-    /// Open ones end too.
-    Ends,
-}
-
 impl Removal {
     const ALL: [Self; 11] = [
         Self::Token,
@@ -69,33 +60,16 @@ impl Removal {
         Self::AgentAllow,
     ];
 
-    fn effect(self, way: Way) -> Effect {
-        use Listener::{Admin, Connect, Forward, Passthrough, Socks5, Tcp, Udp};
+    fn affects(self, way: Way) -> bool {
+        use Listener::{Admin, Forward, Passthrough, Udp};
         let Way { listener, auth, .. } = way;
-        let is_ingress = !matches!(listener, Admin | Forward);
-        let is_gateway = matches!(listener, Connect | Socks5);
-        let (refuses, ends) = match self {
-            Self::Token | Self::TokensFile => {
-                (auth == Auth::Token, is_gateway || listener == Admin)
-            }
-            Self::Authority | Self::AuthorityFile => (auth == Auth::ClientCa, is_gateway),
-            Self::DenyAtProxy => (way.has_certificate(), true),
-            Self::DenyAtAgent => (way.has_certificate(), false),
-            Self::Grant | Self::AgentAllow => (listener != Admin, listener == Udp),
-            Self::AddAuth => (
-                auth == Auth::Open && !matches!(listener, Udp | Passthrough),
-                is_gateway || matches!(listener, Tcp | Admin),
-            ),
-            Self::AllowFrom => (is_ingress, listener == Udp),
-            Self::IngressOrSite => (
-                is_ingress,
-                listener == Udp || (is_gateway && auth == Auth::Token),
-            ),
-        };
-        match (refuses, ends) {
-            (false, _) => Effect::None,
-            (true, false) => Effect::Refuses,
-            (true, true) => Effect::Ends,
+        match self {
+            Self::Token | Self::TokensFile => auth == Auth::Token,
+            Self::Authority | Self::AuthorityFile => auth == Auth::ClientCa,
+            Self::DenyAtProxy | Self::DenyAtAgent => way.has_certificate(),
+            Self::Grant | Self::AgentAllow => listener != Admin,
+            Self::AddAuth => auth == Auth::Open && !matches!(listener, Udp | Passthrough),
+            Self::AllowFrom | Self::IngressOrSite => !matches!(listener, Admin | Forward),
         }
     }
 
@@ -121,7 +95,6 @@ struct Revocation {
     /// A `tcp` ingress that never changes. Its connection keeps a drain from ending.
     bystander: SocketAddr,
     notice: &'static str,
-    end_revoked: bool,
 }
 
 impl Revocation {
@@ -132,7 +105,6 @@ impl Revocation {
             ways: Way::all(admin)?,
             quic: free_port()?,
             bystander: free_port()?,
-            end_revoked: false,
             notice,
         })
     }
@@ -142,7 +114,7 @@ impl Revocation {
             quic,
             notice,
             target,
-            end_revoked,
+            bystander,
             ..
         } = self;
         if kind == Kind::Agent {
@@ -150,20 +122,19 @@ impl Revocation {
                 Some(Removal::AgentAllow) => String::new(),
                 _ => format!("'{}', 'udp:{}'", target.tcp.addr, target.udp),
             };
+            // Tests in virtual time cover the wait of an agent. A denial needs no key.
+            let end_revoked = removal == Some(Removal::AgentAllow);
             return format!(
                 "deny = 'denied'\n[agent]\nproxies = ['{quic}']\nallow = [{allow}]\nend_revoked = {end_revoked}\ndrain_deadline = '2h'\n"
             );
         }
         let who = match removal {
-            Some(Removal::Grant) => "",
-            _ => "'user:bob', 'token:bob', 'ingress:*'",
+            Some(Removal::Grant) => format!("'ingress:{bystander}'"),
+            _ => "'user:bob', 'token:bob', 'ingress:*'".to_owned(),
         };
         let tables = self.ways.iter().map(|&way| {
             let with = |keys| way.tables(target, keys);
-            match (
-                removal.filter(|it| it.effect(way) != Effect::None),
-                way.listener,
-            ) {
+            match (removal.filter(|it| it.affects(way)), way.listener) {
                 (Some(Removal::AddAuth), Listener::Tcp) => with("auth.users = true"),
                 (Some(Removal::AddAuth), _) => with("auth.tokens_file = 'tokens'"),
                 (Some(Removal::AllowFrom), _) => with("allow_from = []"),
@@ -176,7 +147,7 @@ impl Revocation {
         });
         format!(
             "deny = 'denied'\n[quic]\nlisten = '{quic}'\nshards = 1\n\
-             [proxy]\ndrain_notice = '{notice}'\ndrain_deadline = '2h'\ndial_needs_grant = true\nend_revoked = {end_revoked}\n\
+             [proxy]\ndrain_notice = '{notice}'\ndrain_deadline = '2h'\ndial_needs_grant = true\n\
              [[grant]]\nwho = [{who}]\nmay = ['dial']\n{}{}",
             port(self.bystander, target.tcp.addr),
             tables.collect::<String>()
@@ -214,15 +185,14 @@ async fn logged(node: &Reloading, text: &str) -> Result {
     found.await.with_context(|| node.process.log())
 }
 
-async fn take_access_away(removal: Removal, state: State, end_revoked: bool) -> Result {
+async fn take_access_away(removal: Removal, state: State) -> Result {
     let is_closed = state == State::Draining;
     let admin = if removal == Removal::AddAuth {
         Auth::Open
     } else {
         Auth::Token
     };
-    let mut fleet = Revocation::new(admin, if is_closed { "0s" } else { "1h" }).await?;
-    fleet.end_revoked = end_revoked;
+    let fleet = Revocation::new(admin, if is_closed { "0s" } else { "1h" }).await?;
     let proxy = fleet.start(Kind::Proxy, "p1").await?;
     let agent = fleet.start(Kind::Agent, "a1").await?;
     let forward = fleet.forward(&proxy)?;
@@ -283,13 +253,7 @@ async fn take_access_away(removal: Removal, state: State, end_revoked: bool) -> 
     logged(node, line).await?;
 
     for (way, connection) in &open {
-        let effect = if waits {
-            Effect::None
-        } else if end_revoked && removal.effect(*way) == Effect::Refuses {
-            Effect::Ends
-        } else {
-            removal.effect(*way)
-        };
+        let ends = !waits && removal.affects(*way);
         let check = || async {
             if !is_closed && (removal, way.listener) == (Removal::DenyAtProxy, Listener::Forward) {
                 // A new connection would wait for another proxy until its deadline.
@@ -301,24 +265,18 @@ async fn take_access_away(removal: Removal, state: State, end_revoked: bool) -> 
                 );
             } else if !is_closed || way.listener == Listener::Admin {
                 let entered = way.enter(&fleet.target, &bob).await.map(drop);
-                ensure!(
-                    entered.is_ok() == (effect == Effect::None),
-                    "new: {entered:?}"
-                );
+                ensure!(entered.is_err() == ends, "new: {entered:?}");
             }
             // The drain itself ends an idle flow.
             if !is_closed || way.listener != Listener::Udp {
                 let checked = connection.lock().await.check().await;
-                ensure!(
-                    checked.is_err() == (effect == Effect::Ends),
-                    "open: {checked:?}"
-                );
+                ensure!(checked.is_err() == ends, "open: {checked:?}");
             }
             Ok(())
         };
-        probe::eventually(&format!("{effect:?} at {way:?}"), check).await?;
+        probe::eventually(&format!("ends: {ends} at {way:?}"), check).await?;
     }
-    if end_revoked && !waits && matches!(removal, Removal::Grant | Removal::AgentAllow) {
+    if !waits && removal == Removal::AgentAllow {
         return bystander.expect_reset().await;
     }
     bystander.check().await
@@ -328,16 +286,8 @@ async fn check_all_removals(state: State) -> Result {
     let removals = Removal::ALL
         .into_iter()
         .filter(|it| state != State::Draining || !it.is_at_agent());
-    check_removals(removals, state, false).await
-}
-
-async fn check_removals(
-    removals: impl IntoIterator<Item = Removal>,
-    state: State,
-    end_revoked: bool,
-) -> Result {
-    let cases = removals.into_iter().map(|removal| async move {
-        let result = Box::pin(take_access_away(removal, state, end_revoked)).await;
+    let cases = removals.map(|removal| async move {
+        let result = Box::pin(take_access_away(removal, state)).await;
         result.with_context(|| format!("{removal:?}"))
     });
     try_join_all(cases).await.map(drop)
@@ -364,7 +314,7 @@ async fn access_is_taken_away_beside_a_broken_config() -> Result {
 }
 
 #[tokio::test]
-async fn a_drain_keeps_the_tunnels_of_a_moved_ingress_and_ends_those_of_agents() -> Result {
+async fn a_drain_keeps_the_tunnels_of_a_widened_ingress_and_ends_those_of_agents() -> Result {
     let mut fleet = Revocation::new(Auth::Open, "0s").await?;
     fleet.ways.retain(|way| {
         matches!(
@@ -381,15 +331,17 @@ async fn a_drain_keeps_the_tunnels_of_a_moved_ingress_and_ends_those_of_agents()
     proxy.process.signal("TERM")?;
     proxy.wait_for_metric("mesh_draining", 1.0).await?;
 
-    fleet.ways[0].address = free_port()?;
+    fleet.ways[0].address.set_ip([0; 4].into());
     fleet.ways[1].auth = Auth::Users;
-    let _next_process = tokio::net::TcpListener::bind(fleet.ways[0].address).await?;
+    let bind = || async { Ok(tokio::net::TcpListener::bind(fleet.ways[0].address).await?) };
+    let _next_process = probe::eventually("the port is free", bind).await?;
     proxy.configure(&fleet.config(Kind::Proxy, None))?;
     logged(&proxy, "while leaving: changed").await?;
     ensure!(of_agent.check().await.is_err());
     tunnel.check().await?;
     proxy.replace_file("tokens", "typo")?;
-    logged(&proxy, "no other one accepts the token").await?;
+    logged(&proxy, "no token of the current auth.tokens_file").await?;
+    ensure!(tunnel.check().await.is_err());
     bystander.check().await
 }
 

@@ -67,7 +67,7 @@ fn a_staged_check_prints_a_plan() -> Result {
     let dir = tempfile::tempdir()?;
     let at = |file: &str| dir.path().join(file);
     Pki::new("test.example.com")?.write(dir.path(), Kind::Agent, "a1")?;
-    let added = "allow = ['127.0.0.1:22']\n[metrics]\nlisten = '127.0.0.1:9'";
+    let added = "allow = ['127.0.0.1:22']\n[log]\nformat = 'json'";
     fs::write(at("new"), format!("{MAIN}{added}"))?;
     let check = |installed: &str, plan: &Value| -> Result {
         let args = [
@@ -93,7 +93,7 @@ fn a_staged_check_prints_a_plan() -> Result {
             "changes": [{ "action": "changed", "key": "agent.allow" }],
             "access": [{ "effect": "gains", "who": "authorized clients", "what": "dial 127.0.0.1:22 (agent.allow)" }],
         },
-        "needs_restart": { "changes": [{ "action": "changed", "key": "metrics.listen" }], "access": [] },
+        "needs_restart": { "changes": [{ "action": "changed", "key": "log.format" }], "access": [] },
     });
     check("valid", &plan)
 }

@@ -1,5 +1,6 @@
 //! Proxies that follow the config of a source.
 
+mod forwarded;
 mod hosts;
 mod recovery;
 mod relayed;
@@ -66,7 +67,6 @@ fn a_stopped_follower_has_each_change_before_it_serves() -> Result {
             hosts.change(0, "shared/port.toml", &public).await?;
             assert_eq!(hosts.status(1, 81, "cat").await?, 200);
             hosts.stop(1).await?;
-            // A running proxy needs a restart for another kind.
             hosts.write(0, "shared/port.toml", &format!("{port}kind = 'sites'"))?;
             hosts.write(0, "denied", "user:alice\n")?;
             hosts
@@ -82,7 +82,7 @@ fn a_stopped_follower_has_each_change_before_it_serves() -> Result {
             assert_eq!(hosts.admitted(1).await?, "ann");
             ensure!(hosts.shared(0)?.followers[0].needs_restart.is_empty());
             hosts.change(0, "shared/port.toml", &public).await?;
-            ensure!(!hosts.shared(0)?.followers[0].needs_restart.is_empty());
+            assert_eq!(hosts.status(1, 81, "cat").await?, 200);
             Ok(())
         },
     )
@@ -369,11 +369,6 @@ fn a_forwarded_stream_outlasts_a_moved_port_but_not_its_grant() -> Result {
             let mut hosts = Hosts::start(world, 2).await?;
 
             let (agent, echo) = connected_agent_at(hosts.world, hosts.proxies[0]).await?;
-            for (index, keys) in [(0, SOURCE), (1, FOLLOWER)] {
-                hosts
-                    .reconfigure(index, &format!("{keys}\nend_revoked = true"))
-                    .await?;
-            }
             let port = |target: &str, granted: &str| {
                 format!(
     "[[ingress]]\nkind = 'tcp'\nlisten = '0.0.0.0:81'\nopen = true\nagent = 'a-2'\ntarget = '{target}'

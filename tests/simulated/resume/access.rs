@@ -52,12 +52,8 @@ fn a_user_that_the_agent_denies_does_not_resume() -> Result {
         let mut sockets = fleet.open().await?;
         world.settings(fleet.agent).deny("user:alice")?;
         world.reload(fleet.agent)?;
-        sockets.exchange().await?;
-        world.kill(fleet.proxies[0]);
-        sockets.expect_resets(DETECTION).await?;
-        ensure!(resumptions(world, fleet.agent, "not_allowed")? >= 1.0);
-        ensure!(resumptions(world, fleet.agent, "ok")? == 0.0);
-        Ok(())
+        sockets.expect_resets(SECOND).await?;
+        expect_no_request_to_resume(world, fleet.agent)
     })
 }
 
@@ -104,10 +100,10 @@ fn a_refusal_frees_the_target_behind_a_peer() -> Result {
         })
         .await?;
         let mut sockets = fleet.open().await?;
-        for proxy in &fleet.proxies {
+        world.kill(fleet.proxies[0]);
+        for proxy in &fleet.proxies[1..] {
             grant_only(world, *proxy, "user:bob")?;
         }
-        world.kill(fleet.proxies[0]);
         sockets.user.write_all(b"?").await?;
         sockets.expect_resets(DETECTION).await?;
         ensure!(fleet.user.proxy() == world.name(fleet.proxies[1]));
@@ -121,7 +117,8 @@ fn a_refusal_reaches_an_agent_that_returns_later() -> Result {
     run(name, async |world| {
         let fleet = Resumable::start_with(world, 1, &|_| Ok(())).await?;
         let (proxy, mut sockets) = (fleet.proxies[0], fleet.open().await?);
-        grant_only(world, proxy, "user:bob")?;
+        // The proxy reads it at its restart.
+        write_grant(world, proxy, "user:bob")?;
         world.cut(proxy, fleet.agent);
         world.kill(proxy);
         world.run_for(SECOND).await;
@@ -171,7 +168,6 @@ fn each_proxy_on_the_path_ends_a_revoked_stream() -> Result {
                 fleet.user.client.set_resume_timeout(timeout_secs * SECOND);
                 for &proxy in &fleet.proxies {
                     let mut sockets = fleet.open().await?;
-                    world.settings(proxy).set_end_revoked(true);
                     grant_only(world, proxy, "user:*")?;
                     sockets.exchange().await?;
                     grant_only(world, proxy, "user:bob")?;
@@ -196,7 +192,6 @@ fn a_revoked_stream_frees_its_target_without_its_user() -> Result {
                 fleet.proxies[0],
                 Link::latency(60 * SECOND),
             );
-            world.settings(fleet.proxies[0]).set_end_revoked(true);
             grant_only(world, fleet.proxies[0], "user:bob")?;
             expect_reset(&mut sockets.target, SECOND).await.map(drop)
         },
@@ -213,10 +208,7 @@ fn an_agent_ends_a_revoked_stream_that_has_no_path() -> Result {
             world.kill(fleet.proxies[0]);
             world.run_for(DETECTION).await;
             ensure!(detached_streams(world, fleet.agent)? == 1.0);
-            world
-                .settings(fleet.agent)
-                .set_end_revoked(true)
-                .deny("user:alice")?;
+            world.settings(fleet.agent).deny("user:alice")?;
             world.reload(fleet.agent)?;
             expect_reset(&mut sockets.target, SECOND).await?;
             ensure!(detached_streams(world, fleet.agent)? == 0.0);
@@ -225,11 +217,81 @@ fn an_agent_ends_a_revoked_stream_that_has_no_path() -> Result {
     )
 }
 
+#[test]
+fn an_agent_ends_a_stream_a_minute_after_the_last_loss_of_its_right() -> Result {
+    let name = "an_agent_ends_a_stream_a_minute_after_the_last_loss_of_its_right";
+    run(name, async |world| {
+        let fleet = Resumable::start(world).await?;
+        for timeout_secs in [120, 0] {
+            fleet.user.client.set_resume_timeout(timeout_secs * SECOND);
+            let mut sockets = fleet.open().await?;
+            let allowed = replace_allow(world, fleet.agent, AllowList::default())?;
+            world.run_for(55 * SECOND).await;
+            sockets.exchange().await?;
+
+            // A repair cancels the end.
+            replace_allow(world, fleet.agent, allowed.clone())?;
+            world.run_for(120 * SECOND).await;
+            sockets.exchange().await?;
+
+            // Each loss gets the whole time, and other reloads do not extend it.
+            for list in [AllowList::default(), allowed.clone(), AllowList::default()] {
+                replace_allow(world, fleet.agent, list)?;
+                world.run_for(25 * SECOND).await;
+            }
+            world.reload(fleet.agent)?;
+            world.run_for(32 * SECOND).await;
+            sockets.exchange().await?;
+            sockets.expect_resets(4 * SECOND).await?;
+            replace_allow(world, fleet.agent, allowed)?;
+        }
+        Ok(())
+    })
+}
+
+#[test]
+fn a_denial_and_end_revoked_cut_the_wait_of_an_agent_short() -> Result {
+    let name = "a_denial_and_end_revoked_cut_the_wait_of_an_agent_short";
+    run(name, async |world| {
+        let fleet = Resumable::start(world).await?;
+        for is_denied in [false, true] {
+            let mut sockets = fleet.open().await?;
+            let allowed = replace_allow(world, fleet.agent, AllowList::default())?;
+            world.run_for(10 * SECOND).await;
+            sockets.exchange().await?;
+            if is_denied {
+                world.settings(fleet.agent).deny("user:alice")?;
+            } else {
+                world.settings(fleet.agent).set_end_revoked(true);
+            }
+            world.reload(fleet.agent)?;
+            sockets.expect_resets(SECOND).await?;
+            world.settings(fleet.agent).set_end_revoked(false);
+            replace_allow(world, fleet.agent, allowed)?;
+        }
+        Ok(())
+    })
+}
+
+/// Reloads the agent with `allow`, and returns the previous list.
+fn replace_allow(world: &mut World, agent: NodeId, allow: AllowList) -> Result<AllowList> {
+    let NodeConfig::Agent(config) = world.config(agent) else {
+        bail!("not an agent")
+    };
+    let previous = std::mem::replace(&mut config.allow, allow);
+    world.reload(agent)?;
+    Ok(previous)
+}
+
 fn grant_only(world: &mut World, proxy: NodeId, who: &str) -> Result {
+    write_grant(world, proxy, who)?;
+    world.reload(proxy)
+}
+
+fn write_grant(world: &mut World, proxy: NodeId, who: &str) -> Result {
     let NodeConfig::Proxy(config) = world.config(proxy) else {
         bail!("not a proxy")
     };
     config.grants = vec![grant(who)?];
-    world.reload(proxy)?;
     Ok(())
 }

@@ -122,7 +122,7 @@ fn the_expiry_of_a_ticket_ends_its_open_requests() -> Result {
     )
 }
 
-/// `end_revoked` checks all open connections at each reload, and must not take an expiry for a removed right.
+/// Each reload checks all open connections, and must not take an expiry for a removed right.
 #[test]
 fn the_expiry_of_a_certificate_ends_no_connection_at_a_reload() -> Result {
     run(
@@ -133,7 +133,7 @@ fn the_expiry_of_a_certificate_ends_no_connection_at_a_reload() -> Result {
                     "allow_from = ['10.0.0.0/8']\ntls = {{ cert = 'n.pem', key = 'n.key' }}\nauth.client_ca = 'ca.pem'\n{keys}"
                 );
                 format!(
-                    "role = 'proxy'\nproxy.end_revoked = true\n\
+                    "role = 'proxy'\n\
                  [[ingress]]\nkind = 'tcp'\nlisten = '0.0.0.0:7'\nagent = 'a-1'\ntarget = '127.0.0.1:7'\n{keys}\n\
                  [[ingress]]\nkind = 'http'\nlisten = '0.0.0.0:443'\n{keys}\n\
                  [[ingress]]\nkind = 'sites'\nlisten = '0.0.0.0:444'\n{keys}\n\

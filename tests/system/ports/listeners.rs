@@ -170,8 +170,8 @@ async fn a_changed_range_keeps_its_remaining_ports_open() -> Result {
     let mut mesh = PortIngresses::start(&section((1, 2))).await?;
     let kept = || KINDS.map(|kind| socket_at(kind, port + 2).unwrap().unwrap());
     let sockets = kept();
-    let mut client = TcpStream::connect(local(port + 1)).await?;
-    let mut served = targets.accept(0).await?;
+    let mut client = TcpStream::connect(local(port + 2)).await?;
+    let mut served = targets.accept(1).await?;
     // Grown, shifted, split, joined, and reduced to one port.
     for sections in [
         &[(0, 4)][..],

@@ -1,4 +1,4 @@
-//! With `end_revoked`, ssh does not outlast its grant, although its stream could resume.
+//! ssh does not outlast its grant, although its stream could resume.
 
 use std::fs;
 use std::io::Write as _;
@@ -31,7 +31,7 @@ fn a_removed_grant_ends_only_the_shell_of_its_user() -> Result {
     let ((mut alice, mut input), (mut bob, _input)) = (login("alice")?, login("bob")?);
 
     let file = site.dir().join("proxy-1.toml");
-    let config = fs::read_to_string(&file)?.replace("[proxy]", "[proxy]\nend_revoked = true");
+    let config = fs::read_to_string(&file)?;
     fs::write(
         file,
         config + "\n[[grant]]\nwho = ['user:alice']\nmay = ['dial']\n",

@@ -135,28 +135,21 @@ pub(super) async fn echoes(socket: &mut (impl AsyncRead + AsyncWrite + Unpin)) -
 async fn added_auth_applies_to_kept_connections() -> Result {
     let target = web::start().await?;
     let mut mesh = start(|mesh| ingress("http", mesh.plain, ""))?;
-    let (plain, any) = (mesh.plain, SocketAddr::from(([0; 4], mesh.plain.port())));
+    let plain = mesh.plain;
     let mut client = KeptConnection::new(TcpStream::connect(plain).await?, target.addr).await?;
-    for protected in [
-        ingress("http", plain, TOKEN_AUTH),
-        // The other changes wait for a restart, so the port stays on the loopback address.
-        ingress("http", any, TOKEN_AUTH),
-        ingress("http", plain, &format!("{TOKEN_AUTH}\n{TLS}")),
-        ingress("sites", plain, TOKEN_AUTH),
-    ] {
-        assert_eq!(client.status(None).await?, 200);
-        reload(&mut mesh, INGRESS_FILE, &protected)?;
-        assert_eq!(client.status(None).await?, 401, "{protected}");
-        assert_eq!(client.status(Some(TOKEN)).await?, 200, "{protected}");
-        reload(&mut mesh, INGRESS_FILE, &ingress("http", plain, ""))?;
-    }
-    // Without TLS, no client can present a certificate.
-    reload(
-        &mut mesh,
-        INGRESS_FILE,
-        &ingress("http", plain, &format!("{CLIENT_CA}\n{TLS}")),
-    )?;
-    assert_eq!(client.status(None).await?, 421);
+    assert_eq!(client.status(None).await?, 200);
+    reload(&mut mesh, INGRESS_FILE, &ingress("http", plain, TOKEN_AUTH))?;
+    assert_eq!(client.status(None).await?, 401);
+    assert_eq!(client.status(Some(TOKEN)).await?, 200);
+
+    // With TLS, the port serves no further request in the clear.
+    let secured = ingress("http", plain, &format!("{TOKEN_AUTH}\n{TLS}"));
+    reload(&mut mesh, INGRESS_FILE, &secured)?;
+    assert!(client.status(Some(TOKEN)).await.is_err());
+    let socket = handshake(&mesh, TcpStream::connect(plain).await?, false).await?;
+    let mut client = KeptConnection::new(socket, target.addr).await?;
+    assert_eq!(client.status(None).await?, 401);
+    assert_eq!(client.status(Some(TOKEN)).await?, 200);
     Ok(())
 }
 
@@ -210,10 +203,8 @@ async fn added_auth_ends_anonymous_connections_of_a_tcp_ingress() -> Result {
     reload(&mut mesh, INGRESS_FILE, &protected)?;
     probe::until("both connections end", || target.open() == 0).await?;
     assert!(!echoes(&mut plain).await? && !echoes(&mut secure).await?);
-    // TLS on this port waits for a restart. The reset can arrive before the client has seen the connection.
-    if let Ok(mut plain) = TcpStream::connect(mesh.plain).await {
-        assert!(!echoes(&mut plain).await?);
-    }
+    let socket = TcpStream::connect(mesh.plain).await?;
+    assert!(echoes(&mut handshake(&mesh, socket, true).await?).await?);
     assert!(echoes(&mut connect_tls(&mesh, true).await?).await?);
 
     // The handshake of this connection uses the authority from before the reload.
@@ -223,7 +214,7 @@ async fn added_auth_ends_anonymous_connections_of_a_tcp_ingress() -> Result {
     if let Ok(mut late) = handshake(&mesh, early, true).await {
         assert!(!echoes(&mut late).await?);
     }
-    assert_eq!(target.accepted(), 3);
+    assert_eq!(target.accepted(), 4);
     Ok(())
 }
 

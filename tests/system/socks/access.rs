@@ -77,7 +77,7 @@ async fn removing_a_token_ends_its_tunnels() -> Result {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn removing_a_token_ends_its_tunnels_at_an_ingress_that_has_moved() -> Result {
+async fn moving_an_ingress_to_another_port_ends_its_tunnels() -> Result {
     let mut mesh = Gateways::start(TOKEN_AUTH, TOKEN_AUTH).await?;
     let echo = Service::echo().await?;
     let open = tunnels(&mesh, TOKEN, echo.addr)?;
@@ -86,15 +86,6 @@ async fn removing_a_token_ends_its_tunnels_at_an_ingress_that_has_moved() -> Res
         config = config.replace(&port.to_string(), &free_port()?.to_string());
     }
     mesh.reload("proxy-1.toml", &config, "ingress[0]")?;
-    for mut tunnel in &open {
-        std::io::Write::write_all(&mut tunnel, b"x")?;
-        std::io::Read::read_exact(&mut tunnel, &mut [0])?;
-    }
-    mesh.reload(
-        "tokens.txt",
-        "bob:the-token-of-bob-0123456789\n",
-        "ingress[0].auth",
-    )?;
     open.into_iter().for_each(assert_reset);
     Ok(())
 }

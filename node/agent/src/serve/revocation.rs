@@ -4,61 +4,121 @@
 //! one of the futures here beside its forwarding. The future repeats the checks after each reload, and completes when
 //! one fails. The task then drops the stream.
 //!
-//! TCP streams end in this way only if `agent.end_revoked` is set. Flows always do. The services that the agent
-//! implements itself, such as the signer, have their own checks.
+//! A TCP stream outlasts its right by [`REPAIR_TIME`], unless its principal is denied or `agent.end_revoked` is set.
+//! Flows end at once. The services that the agent implements itself, such as the signer, have their own checks.
 
+use std::fmt::Display;
 use std::net::SocketAddr;
+use std::time::Duration;
 
+use mesh_config::listens_at;
 use mesh_link::flow::FlowAddresses;
 use mesh_link::{denied, revocation};
+use mesh_proto::name::ServiceName;
 use mesh_proto::target::{IpProtocol, Target};
-use mesh_proto::wire::Dial;
+use mesh_proto::wire::{Dial, TraceContext};
+use tokio::time::timeout;
 
 use super::ServeContext;
 use super::targets::{DialSettings, Reached, is_exposed, refuse_alias};
 
-/// Completes when `agent.end_revoked` is set and the stream of `dial` is no longer allowed. `peer` is what the stream
-/// is connected to.
+/// How long a stream continues without its right. An operator may have made a mistake in the config, over an ssh session
+/// that is the only way to this host.
+const REPAIR_TIME: Duration = Duration::from_secs(60);
+
+/// Why a stream is no longer allowed.
+enum Loss {
+    /// The deny list has its principal.
+    Denied(String),
+    /// The config no longer allows its target.
+    Removed(String),
+}
+
+/// Completes when the stream of `dial` must end. `peer` is what the stream is connected to.
 pub(super) fn stream_revoked(
     context: &ServeContext,
     dial: &Dial,
     peer: &Reached,
 ) -> impl Future<Output = ()> {
-    context.pool.config.first_error(move || {
-        let config = context.config();
-        if !config.end_revoked {
-            return Ok(());
+    revoked(context, &dial.principal, &dial.trace, move || {
+        denied::check_principal(&context.config(), &dial.principal).map_err(Loss::Denied)?;
+        refuse_alias(context, dial).map_err(|refused| Loss::Removed(refused.message))?;
+        match peer {
+            Reached::Target(peer) => check_target(context, &dial.target, *peer),
+            // A listener of the embedding application needs no rule in `agent.allow`.
+            Reached::Embedded => Ok(()),
         }
-        denied::check_principal(&config, &dial.principal)
-            .and_then(|()| refuse_alias(context, dial).map_err(|refused| refused.message))
-            .and_then(|()| match peer {
-                Reached::Target(peer) => check_target(context, &dial.target, *peer),
-                // A listener of the embedding application needs no rule in `agent.allow`.
-                Reached::Embedded => Ok(()),
-            })
-            .map_err(|why| revocation::log(&dial.principal, dial.trace, &why))
     })
 }
 
-/// Like [`stream_revoked`], for a client of `service.listen`, which has no principal.
+/// Like [`stream_revoked`], for a client of `service.listen`, which has no principal. It has connected to `local`.
 pub(super) fn local_client_revoked(
     context: &ServeContext,
-    service: &Target,
+    service: ServiceName,
+    local: Option<SocketAddr>,
     peer: Option<SocketAddr>,
 ) -> impl Future<Output = ()> {
-    context.pool.config.first_error(move || {
-        if !context.config().end_revoked {
-            return Ok(());
+    let has_local = move |listen: &SocketAddr| {
+        local.is_none_or(|local| {
+            [0, local.port()].contains(&listen.port()) && listens_at(listen.ip(), local.ip())
+        })
+    };
+    revoked(context, &"service.listen", &None, move || {
+        let config = context.config();
+        if !config
+            .sessions
+            .listeners
+            .get(&service)
+            .is_some_and(has_local)
+        {
+            let why = format!("the service `{service}` no longer listens on this address");
+            return Err(Loss::Removed(why));
         }
-        check_target(context, service, peer)
-            .map_err(|why| revocation::log(&"service.listen", None, &why))
+        check_target(context, &Target::Service(service.clone()), peer)
     })
+}
+
+/// Completes when `check` has failed for [`REPAIR_TIME`] without interruption, or fails in a way that does not wait.
+async fn revoked(
+    context: &ServeContext,
+    principal: &(dyn Display + Sync),
+    trace: &Option<TraceContext>,
+    check: impl Fn() -> Result<(), Loss>,
+) {
+    loop {
+        let loss = context.pool.config.first_error(&check).await;
+        if let Loss::Removed(why) = &loss
+            && !context.config().end_revoked
+        {
+            revocation::log_pending(principal, *trace, why, REPAIR_TIME);
+        }
+        // Boxed, so that the timer does not enlarge the task of every stream.
+        if let Err(Loss::Denied(why) | Loss::Removed(why)) =
+            Box::pin(wait_for_repair(context, &check)).await
+        {
+            return revocation::log(principal, *trace, &why);
+        }
+    }
+}
+
+/// Returns the result of `check` as soon as it passes or its loss does not wait, and otherwise after [`REPAIR_TIME`].
+async fn wait_for_repair(
+    context: &ServeContext,
+    check: &impl Fn() -> Result<(), Loss>,
+) -> Result<(), Loss> {
+    let decided = context.pool.config.first_error(|| match check() {
+        Err(Loss::Removed(_)) if !context.config().end_revoked => Ok(()),
+        result => Err(result),
+    });
+    // A service that is discovered in Kubernetes can return without a reload.
+    timeout(REPAIR_TIME, decided)
+        .await
+        .unwrap_or_else(|_| check())
 }
 
 /// Completes when the agent would refuse the flow of `dial`, or would connect it to other addresses than `addresses`.
 ///
-/// Besides reloads, it follows the services that are discovered in Kubernetes. `agent.end_revoked` only decides whether
-/// the end is logged as a revocation. The flow ends in any case, and the client's next packet dials again.
+/// Besides reloads, it follows the services that are discovered in Kubernetes. The client's next packet dials again.
 pub(super) async fn flow_revoked(context: &ServeContext, dial: &Dial, addresses: FlowAddresses) {
     let check = || {
         denied::check_principal(&context.config(), &dial.principal)?;
@@ -73,9 +133,7 @@ pub(super) async fn flow_revoked(context: &ServeContext, dial: &Dial, addresses:
         why = context.pool.config.first_error(check) => why,
         why = context.develop.kubernetes.services.first_error(check) => why,
     };
-    if context.config().end_revoked {
-        revocation::log(&dial.principal, dial.trace, &why);
-    }
+    revocation::log(&dial.principal, dial.trace, &why);
 }
 
 /// Checks an open TCP connection against the current `agent.allow`. A port that a developer session exposes needs no
@@ -84,10 +142,11 @@ fn check_target(
     context: &ServeContext,
     target: &Target,
     peer: Option<SocketAddr>,
-) -> Result<(), String> {
+) -> Result<(), Loss> {
     if is_exposed(context, target) {
         return Ok(());
     }
     let settings = DialSettings::now(context, IpProtocol::Tcp, target);
-    settings.targets(context).check_open(target, peer)
+    let checked = settings.targets(context).check_open(target, peer);
+    checked.map_err(Loss::Removed)
 }

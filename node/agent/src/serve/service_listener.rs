@@ -186,6 +186,7 @@ async fn serve(agent: Arc<ServeContext>, service: ServiceName, client: Box<dyn S
         work = agent.pool.gate.enter() => work,
     };
 
+    let name = service.clone();
     let service = Target::Service(service);
     let target = match Box::pin(split::connect(
         &agent,
@@ -202,7 +203,8 @@ async fn serve(agent: Arc<ServeContext>, service: ServiceName, client: Box<dyn S
         }
     };
 
-    let revoked = local_client_revoked(&agent, &service, target.socket.peer_addr());
+    let revoked =
+        local_client_revoked(&agent, name, client.local_addr(), target.socket.peer_addr());
     // If the service can be intercepted, `target.socket` may lead through an HTTP relay in this process. That relay
     // runs only while `target.relay` is polled.
     let (forwarded, _) = tokio::select! {

@@ -54,8 +54,6 @@ pub enum Credential<'a> {
 /// Why an [`Entrance`] admits no client, whatever the grants are.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Closed {
-    /// The site waits for the restart of its ingress.
-    Suspended,
     /// One of the lists `allow_from` is empty.
     NoNetwork,
     /// The lists `allow_from` and `deny_from` together leave no address.
@@ -160,9 +158,6 @@ impl<'a> Entrance<'a> {
     /// # Errors
     /// Returns why no client passes.
     pub fn credentials(self) -> Result<Vec<Credential<'a>>, Closed> {
-        if self.site().is_some_and(Site::is_suspended) {
-            return Err(Closed::Suspended);
-        }
         self.check_addresses()?;
         // Elsewhere the proxy only copies bytes.
         let reads_requests = match self.via {

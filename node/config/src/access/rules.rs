@@ -16,7 +16,7 @@ use crate::values::is_loopback;
 use crate::{AuthSpec, IngressProtocol, IngressSpec, ProxySpec, Site};
 
 /// The keys of a site that decide who reaches what, besides `auth`.
-const SITE_KEYS: [&str; 13] = [
+const SITE_KEYS: [&str; 12] = [
     "agent",
     "allow_from",
     "deny_from",
@@ -26,7 +26,6 @@ const SITE_KEYS: [&str; 13] = [
     "redirect_to",
     "scheme",
     "standby",
-    "suspended",
     "target",
     "target_host",
     "target_path",

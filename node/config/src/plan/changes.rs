@@ -98,8 +98,10 @@ fn expand(keys: &[String], details: impl Fn(&str) -> Vec<KeyChange>) -> Vec<KeyC
 }
 
 fn served_sites(spec: &ProxySpec) -> BTreeMap<String, &Site> {
-    let served = spec.sites.iter().filter(|site| !site.is_suspended());
-    served.map(|site| (site.label.clone(), site)).collect()
+    spec.sites
+        .iter()
+        .map(|site| (site.label.clone(), site))
+        .collect()
 }
 
 fn entries<T: PartialEq>(

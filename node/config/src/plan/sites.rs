@@ -92,8 +92,7 @@ fn compare_grants(
 
 /// Returns the site that serves the requests for `place`. If `spec` lacks that, it can be a less specific one.
 fn serving<'a>(spec: &'a ProxySpec, place: &'a Site) -> Option<&'a Site> {
-    let site = spec.sites.lookup(&place.name)?.for_path(&place.path)?;
-    (!site.is_suspended()).then_some(site)
+    spec.sites.lookup(&place.name)?.for_path(&place.path)
 }
 
 fn ingress_pairs<'a>(

@@ -22,7 +22,7 @@ settings! {
 
     required {
         /// The TCP address for `/metrics`, `/healthz` and `/readyz`.
-        listen: SocketAddr => listen_address().example(r#""0.0.0.0:7481""#).hint("or remove the section"),
+        listen: SocketAddr => listen_address().example(r#""0.0.0.0:7481""#).hint("or remove the section").live(),
     }
 }
 
@@ -35,12 +35,12 @@ settings! {
         /// The TCP address, or a Unix socket as in `"unix:/run/mesh/admin.sock"`.
         ///
         /// The socket is created with mode 0600.
-        listen: AdminListen => admin_address().example(r#""127.0.0.1:7480""#).hint("or remove the section"),
+        listen: AdminListen => admin_address().example(r#""127.0.0.1:7480""#).hint("or remove the section").live(),
     }
     other_keys {
         /// The authentication; required on an address that other hosts can reach.
         ///
-        /// Removing it needs a restart. A Unix socket ignores it.
+        /// A Unix socket ignores it.
         auth: IngressAuth => table()
             .and_then(|_, _, auth: AdminAuthSection| auth.tokens_file)
             .or(IngressAuth::Open)
@@ -78,7 +78,9 @@ pub enum AdminListen {
 impl AdminConfig {
     pub(super) fn reload(&self, new: &mut Self, table: &str, report: &mut Reloaded) {
         self.reload_keys(new, table, report);
-        self.auth.reload(&mut new.auth, table, report);
+        if self.auth != new.auth {
+            report.changed.push(full_key(table, "auth"));
+        }
     }
 }
 

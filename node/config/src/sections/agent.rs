@@ -59,9 +59,9 @@ settings! {
         /// An empty list causes a warning when a config is loaded.
         allow: AllowList = AllowList::default() =>
             allow_list().if_absent("the addresses of the services").live(),
-        /// Whether a reload ends the open streams that this agent would now refuse.
+        /// Whether the open streams that this agent no longer allows end at once.
         ///
-        /// A mistake in `allow` then also [ends the ssh session](security.md#revoking-access) in which you could repair it.
+        /// Otherwise they [end after 60 s](security.md#revoking-access), in which you can repair a mistake over ssh.
         end_revoked: bool = false => boolean().live(),
         /// The time for which streams continue after a signal; they are then cut.
         drain_deadline: Duration => drain_deadline(),

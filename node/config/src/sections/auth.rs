@@ -14,8 +14,6 @@ use super::login::{LoginService, parse_field_name, parse_url};
 use super::site_auth::SsoAuth;
 use crate::checker::Checker;
 use crate::declare::section;
-use crate::key::{Effect, full_key};
-use crate::reload::Reloaded;
 use crate::secret::{TOKENS_FILE_BYTES_MAX, TokenTable, quoted_lines};
 use crate::values::{flag, path, string};
 
@@ -31,18 +29,6 @@ pub enum IngressAuth {
     Tokens(Arc<TokenTable>),
     /// Clients must present a certificate of this authority; needs `tls`.
     ClientCa(Vec<CertificateDer<'static>>),
-}
-
-impl IngressAuth {
-    /// Applies new tokens of the admin listener. Removing its authentication needs a restart.
-    pub(super) fn reload(&self, new: &mut Self, table: &str, report: &mut Reloaded) {
-        let effect = if matches!(new, Self::Tokens(_)) {
-            Effect::AtOnce
-        } else {
-            Effect::Restart
-        };
-        report.compare(full_key(table, "auth"), effect, self, new);
-    }
 }
 
 /// The authentication of an ingress or a site. It is cloned and compared in constant time.

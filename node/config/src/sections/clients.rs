@@ -153,23 +153,6 @@ impl ClientNetworks {
         true
     }
 
-    /// Returns the networks whose clients both lists admit.
-    pub(super) fn intersection(&self, other: &Self) -> Self {
-        let (Some(own), Some(others)) = (&self.0, &other.0) else {
-            return Self(self.0.clone().or_else(|| other.0.clone()));
-        };
-        // Of two networks that overlap, one contains the other.
-        let own = own.iter().filter(|network| other.covers(network));
-        let others = others.iter().filter(|network| self.covers(network));
-        Self::only(&own.chain(others).copied().collect())
-    }
-
-    pub(super) fn union(&self, other: &Self) -> Self {
-        let both = self.networks().zip(other.networks());
-        both.map(|(own, others)| Self::only(&[own, others].concat()))
-            .unwrap_or_default()
-    }
-
     /// Returns the networks if there is at least one.
     pub(crate) fn non_empty(&self) -> Option<&[IpNet]> {
         self.networks().filter(|networks| !networks.is_empty())

@@ -111,8 +111,8 @@ pub(super) fn drain_deadline() -> Setting<Duration> {
         .live()
 }
 
-/// Reloads the section of an optional listener. Adding or removing it needs a restart.
-fn reload_listener<T: Clone>(
+/// Reloads the section of an optional listener.
+fn reload_listener<T>(
     running: Option<&T>,
     new: &mut Option<T>,
     table: &str,
@@ -122,9 +122,6 @@ fn reload_listener<T: Clone>(
     match (running, new) {
         (Some(running), Some(new)) => reload(running, new, table, report),
         (None, None) => {}
-        (_, new) => {
-            report.needs_restart.push(full_key(table, "listen"));
-            *new = running.cloned();
-        }
+        (Some(_), None) | (None, Some(_)) => report.changed.push(full_key(table, "listen")),
     }
 }

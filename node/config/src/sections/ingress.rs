@@ -52,7 +52,8 @@ section! {
         tls: Vec<TlsEntry> => table()
             .and_then(ingress_tls::load)
             .one_or_more(SITES_MAX, "use certificates with several names")
-            .or(Vec::new()),
+            .or(Vec::new())
+            .live(),
         /// The authentication of users: `tokens_file`, `client_ca`, `users` or `forward_auth`.
         ///
         /// Not for `udp`.
@@ -60,9 +61,9 @@ section! {
         /// The networks whose clients are admitted.
         ///
         /// It does not replace `auth` or `open`, and does not apply to nodes that use the port. An empty list admits no client.
-        allow_from: ClientNetworks => allow_from().live_for_new_connections(),
+        allow_from: ClientNetworks => allow_from().live(),
         /// The networks whose clients are refused, even if they are in `allow_from`.
-        deny_from: ClientNetworks => deny_from().live_for_new_connections(),
+        deny_from: ClientNetworks => deny_from().live(),
         /// The bandwidth in each direction, for all clients together.
         ///
         /// Not for `udp`.

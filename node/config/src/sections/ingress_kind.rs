@@ -101,7 +101,7 @@ static KIND_KEYS: LazyLock<Vec<(&str, &[&str])>> = LazyLock::new(|| {
 section! {
     KindSection, stored in KindKeys {
         /// The protocol of the listener.
-        kind: &'static KindSpec => kind().example(r#""http""#).hint(r#"or "sites", "tcp", "udp", "socks5" or "connect""#),
+        kind: &'static KindSpec => kind().example(r#""http""#).hint(r#"or "sites", "tcp", "udp", "socks5" or "connect""#).live(),
         /// The authorities of `https` targets, or their self-signed certificates.
         ///
         /// Only for `http` and `sites`.

@@ -52,6 +52,22 @@ impl ListenRange {
         })
     }
 
+    /// Parses the name of a TCP ingress.
+    pub fn parse_tcp(name: &str) -> Option<Self> {
+        let (first, count) = split_range(name).ok()?;
+        Some(Self {
+            count,
+            ..Self::tcp(first.parse().ok()?)
+        })
+    }
+
+    /// Whether both have a port of the same protocol and number, at whatever IP address.
+    pub fn shares_a_port_with(self, other: Self) -> bool {
+        self.protocol == other.protocol
+            && self.ports().start() <= other.ports().end()
+            && other.ports().start() <= self.ports().end()
+    }
+
     pub fn ports(self) -> RangeInclusive<u16> {
         ports_from(self.first.port(), self.count)
     }
@@ -77,6 +93,13 @@ impl fmt::Display for ListenRange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}{}", self.protocol.prefix(), self.without_protocol())
     }
+}
+
+/// Whether a listener on `listen` accepts the connections to the IP address `local`. `[::]` also accepts IPv4.
+pub fn listens_at(listen: IpAddr, local: IpAddr) -> bool {
+    let local = local.to_canonical();
+    listen.to_canonical() == local
+        || (listen.is_unspecified() && (listen.is_ipv6() || local.is_ipv4()))
 }
 
 /// An address to listen on, or a range. The value is the first address; [`ListenRange::written`] has all.

@@ -225,15 +225,7 @@ impl ProxySpec {
             report.needs_restart.push(key);
         }
         site_table::reload_keys(&self.sites, &mut new.sites, &mut report);
-        let written = new.ingresses.clone();
         let ingresses = ingress_spec::reload(&self.ingresses, &mut new.ingresses, &mut report);
-        site_table::suspend_unprotected(
-            &self.sites,
-            &mut new.sites,
-            &written,
-            &new.ingresses,
-            &mut report,
-        );
         report.compare(
             "grant".into(),
             Effect::AtOnce,

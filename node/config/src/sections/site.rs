@@ -68,8 +68,6 @@ pub struct Site {
     pub auth: Option<AuthSpec>,
     ingresses: SiteIngresses,
     pub is_monitored: bool,
-    /// The site is not served, because it relies on settings of an ingress that need a restart.
-    pub(super) awaits_restart: bool,
     destination: SiteDestination,
     http_target: Option<Templated<Target>>,
     /// The keys with a default, to which this struct dereferences.
@@ -267,9 +265,6 @@ impl Site {
 
     /// Returns the destination for the host of `found`, or `None` if the site does not serve that host, or redirects.
     pub fn backend(&self, found: &NameMatch<'_, Self>) -> Option<Backend> {
-        if self.awaits_restart {
-            return None;
-        }
         let (agents, target) = self.parts()?;
         Some(Backend {
             agents: agents.fill(found.covered)?,
@@ -322,10 +317,8 @@ impl Site {
 
     /// Whether the site publishes the port of each `mesh share` under the name of its agent.
     pub fn is_for_shares(&self) -> bool {
-        !self.awaits_restart
-            && self
-                .parts()
-                .is_some_and(|(agents, target)| agents.fixed().is_none() && is_share(target))
+        self.parts()
+            .is_some_and(|(agents, target)| agents.fixed().is_none() && is_share(target))
     }
 
     /// Whether the site leads `mesh login` to the signer.
@@ -449,7 +442,6 @@ impl SiteSection {
             request_headers: shared(self.request_headers?),
             response_headers: shared(self.response_headers?),
             auth,
-            awaits_restart: false,
             destination,
             http_target: self.http_target?,
             keys: keys?,

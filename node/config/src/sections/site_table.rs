@@ -133,42 +133,6 @@ pub(super) fn reload_keys(
     report.add_restarts(entries.needs_restart);
 }
 
-/// Suspends the added and changed sites that rely on the protection of their ingresses, if an ingress keeps
-/// its previous address or authentication until a restart. `applied` is the result of reloading `written`.
-pub(super) fn suspend_unprotected(
-    running: &SiteTable<Site>,
-    new: &mut Arc<SiteTable<Site>>,
-    written: &[IngressSpec],
-    applied: &[IngressSpec],
-    report: &mut Reloaded,
-) {
-    // The lists can differ in length and order.
-    let mut by_address: BTreeMap<_, Vec<_>> = BTreeMap::new();
-    for ingress in written {
-        by_address.entry(ingress.listen).or_default().push(ingress);
-    }
-    let is_as_written = |applied: &IngressSpec| {
-        let mut written = by_address.get(&applied.listen).into_iter().flatten();
-        written.any(|written| applied.has_same_access(written))
-    };
-    if applied
-        .iter()
-        .filter(|it| it.serves_sites())
-        .all(is_as_written)
-    {
-        return;
-    }
-    let running: BTreeMap<_, _> = running.iter().map(|site| (&site.label, site)).collect();
-    // A suspended site stays in the table, so that its requests do not reach a less specific one.
-    *new = table_of(new.iter().cloned().map(|mut site| {
-        site.awaits_restart |= site.auth.is_none() && running.get(&site.label) != Some(&&site);
-        site
-    }));
-    if new.iter().any(|site| site.awaits_restart) {
-        report.needs_restart.push("site".into());
-    }
-}
-
 fn table_of(sites: impl Iterator<Item = Site>) -> Arc<SiteTable<Site>> {
     let mut table = SiteTable::default();
     for site in sites {

@@ -24,92 +24,28 @@ fn address(auth: &AuthSpec) -> *const () {
 }
 
 #[test]
-fn auth_applies_while_other_keys_wait_for_a_restart() {
+fn no_change_of_an_ingress_waits_for_a_restart() {
     let files = Files::new();
-    for auth in [TOKENS, LOGIN, &format!("{TLS}\n{CLIENT_CA}")] {
-        for (kind, listen, waiting) in [
-            ("http", "127.0.0.1:1", "listen"),
-            ("sites", "0.0.0.0:1", "kind"),
-        ] {
-            let mut proxy = files.proxy(&[ingress("http", "0.0.0.0:1", "open = true")]);
-            let new = files.proxy(&[ingress(kind, listen, auth)]);
-            let written = specs(&new).remove(0);
-            let report = proxy.reload(new);
-            assert_eq!(report.changed, ["ingress[0].auth"], "{auth} {waiting}");
-            assert!(
-                report
-                    .needs_restart
-                    .contains(&format!("ingress[0].{waiting}"))
-            );
-            let applied = specs(&proxy).remove(0);
-            assert_eq!(applied.auth, written.auth);
-            assert!(applied.listen.ip().is_unspecified());
+    let networks = "allow_from = '10.0.0.0/8'\ndeny_from = '10.0.0.1'";
+    let variants = [
+        ingress("http", "0.0.0.0:1", "open = true"),
+        ingress("http", "127.0.0.1:1", ""),
+        ingress("http", "[::]:1", TOKENS),
+        ingress("http", "0.0.0.0:1", &format!("{TLS}\n{CLIENT_CA}")),
+        ingress("sites", "0.0.0.0:1", &format!("{LOGIN}\n{networks}")),
+        ingress("sites", "0.0.0.0:1", "redirect = true"),
+        ingress("tcp", "0.0.0.0:1", &format!("{TCP}\nopen = true")),
+    ];
+    for old in &variants {
+        for new in &variants {
+            let mut proxy = files.proxy(std::slice::from_ref(old));
+            let written = files.proxy(std::slice::from_ref(new));
+            let expected = specs(&written);
+            let report = proxy.reload(written);
+            assert_eq!(specs(&proxy), expected, "{old}{new}");
+            assert!(report.needs_restart.is_empty(), "{old}{new}");
+            assert_eq!(report.changed.is_empty(), old == new, "{old}{new}");
         }
-    }
-}
-
-#[test]
-fn auth_is_removed_only_together_with_the_previous_listener() {
-    let files = Files::new();
-    for (new, is_removed) in [
-        (ingress("http", "127.0.0.1:1", ""), false),
-        (ingress("sites", "0.0.0.0:1", ""), false),
-        (
-            ingress("http", "0.0.0.0:1", &format!("open = true\n{TLS}")),
-            false,
-        ),
-        (
-            ingress("http", "0.0.0.0:1", "open = true\nconnections_max = 7"),
-            true,
-        ),
-    ] {
-        let mut proxy = files.proxy(&[ingress("http", "0.0.0.0:1", TOKENS)]);
-        let report = proxy.reload(files.proxy(std::slice::from_ref(&new)));
-        assert_eq!(specs(&proxy)[0].auth == AuthSpec::Open, is_removed, "{new}");
-        let waits = report.needs_restart.contains(&"ingress[0].auth".into());
-        assert_eq!(waits, !is_removed, "{new}");
-    }
-}
-
-#[test]
-fn a_listener_that_waits_for_a_restart_loses_tokens_and_gains_none() {
-    let [kept, removed, added] = ["k", "r", "a"].map(|letter| letter.repeat(16));
-    for (kind, listen) in [("http", "127.0.0.1:1"), ("sites", "0.0.0.0:1")] {
-        let files = Files::new();
-        files.write("tokens.txt", &format!("k:{kept}\nr:{removed}"));
-        let mut proxy = files.proxy(&[ingress("http", "0.0.0.0:1", TOKENS)]);
-        files.write("tokens.txt", &format!("k:{kept}\na:{added}"));
-        let report = proxy.reload(files.proxy(&[ingress(kind, listen, TOKENS)]));
-        assert!(report.needs_restart.contains(&"ingress[0].auth".into()));
-        let AuthSpec::Tokens(tokens) = specs(&proxy).remove(0).auth else {
-            panic!("no tokens")
-        };
-        let accepts = |token: &String| tokens.matches(token.as_bytes()).is_some();
-        assert_eq!([&kept, &removed, &added].map(accepts), [true, false, false]);
-    }
-}
-
-#[test]
-fn a_listener_that_waits_for_a_restart_loses_networks_and_gains_none() {
-    const NEXT: &str = "allow_from = ['10.1.0.0/16', '192.0.2.0/24']";
-    for (listen, keys, expected) in [
-        ("0.0.0.0:1", NEXT.to_owned(), [true, false, true]),
-        ("127.0.0.1:1", NEXT.to_owned(), [true, false, false]),
-        ("0.0.0.0:1", TLS.to_owned(), [true, true, false]),
-    ] {
-        let files = Files::new();
-        let mut proxy = files.proxy(&[ingress("sites", "0.0.0.0:1", "allow_from = '10.0.0.0/8'")]);
-        let report = proxy.reload(files.proxy(&[ingress("sites", listen, &keys)]));
-        let networks = specs(&proxy).remove(0).allow_from;
-        let admitted = ["10.1.0.1", "10.2.0.1", "192.0.2.1"]
-            .map(|client| networks.admits(client.parse().ok()));
-        assert_eq!(admitted, expected, "{listen} {keys}");
-        assert_eq!(
-            report
-                .needs_restart
-                .contains(&"ingress[0].allow_from".into()),
-            !expected[2]
-        );
     }
 }
 

@@ -33,13 +33,12 @@ fn the_authority_of_the_mesh_as_client_ca_causes_a_warning() {
 }
 
 #[test]
-fn a_plain_listener_needs_a_restart_for_users() {
+fn a_plain_listener_gets_tls_for_users() {
     let files = Files::new();
     let mut running = files.proxy(&[ingress("http", "127.0.0.1:1", "")]);
     let report = running.reload(files.proxy(&[ingress("http", "127.0.0.1:1", USERS)]));
-    assert_eq!(report.needs_restart, ["ingress[0].tls"]);
-    assert_eq!(report.changed, ["ingress[0].auth"]);
-    assert!(!running.config.ingresses[0].has_tls());
+    assert_eq!(report.changed, ["ingress[0].tls", "ingress[0].auth"]);
+    assert!(running.config.ingresses[0].has_tls());
 }
 
 #[test]

@@ -270,12 +270,12 @@ fn the_work_of_a_plan_grows_with_the_sum_of_sites_and_ingresses() {
 }
 
 #[test]
-fn access_that_waits_for_a_restart_is_listed_apart() {
+fn a_narrowed_listener_loses_its_clients_at_once() {
     let old = ingress("http", "0.0.0.0:1", TOKENS);
     let new = ingress("http", "127.0.0.1:1", TOKENS);
     assert_eq!(
         plan(&Files::new(), "proxy", &old, &new),
-        "needs a restart:\n  changed ingress 127.0.0.1:1: listen\naccess after the restart:\n  \
+        "applies at once:\n  added ingress 127.0.0.1:1\n  removed ingress 0.0.0.0:1\naccess:\n  \
          lost by clients with a token: ingress 0.0.0.0:1\n  \
          gained by clients with a token: ingress 127.0.0.1:1\n"
     );

@@ -199,72 +199,21 @@ fn an_open_udp_port_without_allow_from_causes_a_warning() {
 #[test]
 fn a_reload_identifies_an_ingress_by_its_protocol_and_ports() {
     let files = Files::new();
-    for (old, new, needs_restart) in [
-        ("0.0.0.0:1-5", "0.0.0.0:1-6", false),
-        ("0.0.0.0:1-5", "0.0.0.0:3", false),
-        ("udp:0.0.0.0:1-5", "udp:0.0.0.0:3-7", false),
-        ("0.0.0.0:1", "udp:127.0.0.1:1", false),
-        ("0.0.0.0:1-5", "127.0.0.1:6-7", false),
-        ("0.0.0.0:1-5", "127.0.0.1:5-7", true),
-        ("udp:127.0.0.1:5-7", "udp:0.0.0.0:1-9", true),
+    for (old, new) in [
+        ("0.0.0.0:1-5", "0.0.0.0:1-6"),
+        ("0.0.0.0:1-5", "0.0.0.0:3"),
+        ("udp:0.0.0.0:1-5", "udp:0.0.0.0:3-7"),
+        ("0.0.0.0:1", "udp:127.0.0.1:1"),
+        ("0.0.0.0:1-5", "127.0.0.1:6-7"),
+        ("0.0.0.0:1-5", "127.0.0.1:5-7"),
+        ("udp:127.0.0.1:5-7", "udp:0.0.0.0:1-9"),
     ] {
         let mut proxy = files.proxy(&[named(old)]);
         let report = proxy.reload(files.proxy(&[named(new)]));
         let applied = proxy.config.ingresses[0].range().to_string();
-        if needs_restart {
-            assert_eq!(report.needs_restart, ["ingress[0].listen"]);
-            assert_eq!((applied.as_str(), report.changed.len()), (old, 0));
-        } else {
-            let removed = format!("ingress (without {old})");
-            assert_eq!(report.changed, ["ingress[0]", &removed]);
-            assert_eq!((applied.as_str(), report.needs_restart.len()), (new, 0));
-        }
-    }
-}
-
-#[test]
-fn ingresses_that_wait_for_a_restart_keep_all_their_ports() {
-    let files = Files::new();
-    for (old, new, applied, waiting) in [
-        (
-            &["127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:9"][..],
-            &["0.0.0.0:1-3"][..],
-            &["127.0.0.1:1", "127.0.0.1:2"][..],
-            1,
-        ),
-        (
-            &["127.0.0.1:1-4"],
-            &["127.0.0.1:3-4", "0.0.0.0:1-2", "0.0.0.0:9"],
-            &["127.0.0.1:1-4", "0.0.0.0:9"],
-            2,
-        ),
-    ] {
-        let mut proxy = files.proxy(&all_named(old));
-        let report = proxy.reload(files.proxy(&all_named(new)));
-        let ranges = proxy
-            .config
-            .ingresses
-            .iter()
-            .map(|it| it.range().to_string());
-        assert_eq!(Vec::from_iter(ranges), applied);
-        assert_eq!(report.needs_restart.len(), waiting);
-    }
-}
-
-#[test]
-fn ranges_that_wait_for_a_restart_do_not_decide_about_sites() {
-    let files = Files::new();
-    let config = |ports: &[&str], sites: &str, name: &str| {
-        let sites = [ingress("sites", sites, "open = true"), site(name, "")];
-        files.proxy(&[all_named(ports), sites.to_vec()].concat())
-    };
-    let (two, one) = (["127.0.0.1:1", "127.0.0.1:2"], ["0.0.0.0:1-2"]);
-    for (old, new) in [(&two[..], &one[..]), (&one, &two)] {
-        for (sites, is_suspended) in [("127.0.0.1:9", true), ("0.0.0.0:9", false)] {
-            let mut proxy = config(old, "0.0.0.0:9", "public.test");
-            let report = proxy.reload(config(new, sites, "internal.test"));
-            assert_eq!(report.needs_restart.contains(&"site".into()), is_suspended);
-        }
+        let removed = format!("ingress (without {old})");
+        assert_eq!(report.changed, ["ingress[0]", &removed]);
+        assert_eq!((applied.as_str(), report.needs_restart.len()), (new, 0));
     }
 }
 

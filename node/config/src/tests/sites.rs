@@ -331,47 +331,12 @@ fn only_a_login_page_shares_an_origin_without_a_warning() {
 }
 
 #[test]
-fn sites_wait_for_the_restart_that_protects_them() {
-    let files = Files::new();
-    let open = ingress("sites", "0.0.0.0:1", "open = true");
-    for protected in [
-        ingress("sites", "127.0.0.1:1", ""),
-        ingress("sites", "127.0.0.1:1", &format!("{TLS}\n{TOKENS}")),
-        ingress("http", "0.0.0.0:1", "open = true"),
-    ] {
-        let mut proxy = files.proxy(&[open.clone(), site("a.test", ""), site("c.test", "")]);
-        let mut tables = [
-            protected,
-            site("a.test", ""),
-            site("a.test", "path = '/private'"),
-            site("b.test", TOKENS),
-            site("c.test", "").replace("web", "private"),
-        ];
-        for _ in 0..2 {
-            let report = proxy.reload(files.proxy(&tables));
-            assert_eq!(report.needs_restart.last().unwrap(), "site");
-            assert_eq!(proxy.destination("a.test", "/private"), None);
-            assert_eq!(proxy.destination("c.test", "/"), None);
-            assert!(proxy.destination("a.test", "/").is_some());
-            assert!(proxy.destination("b.test", "/").is_some());
-        }
-        tables[0].clone_from(&open);
-        assert!(proxy.reload(files.proxy(&tables)).needs_restart.is_empty());
-        assert!(proxy.destination("a.test", "/private").is_some());
-    }
-}
-
-#[test]
 fn redirect_changes_together_with_tls() {
     let files = Files::new();
     let config = |keys| files.proxy(&[ingress("sites", "0.0.0.0:1", keys)]);
     let mut proxy = config("redirect = true");
     let report = proxy.reload(config(TLS));
-    assert_eq!(
-        report.needs_restart,
-        ["ingress[0].tls", "ingress[0].redirect"]
-    );
-    assert_eq!(proxy.reload(config("")).changed, ["ingress[0].redirect"]);
+    assert_eq!(report.changed, ["ingress[0].tls", "ingress[0].redirect"]);
 }
 
 #[test]

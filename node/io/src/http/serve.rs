@@ -64,6 +64,7 @@ where
             }
         });
     }
+    drop(listener);
     connections.shutdown(CLOSE_GRACE).await;
 }
 

@@ -308,12 +308,11 @@ pub fn gauge(registry: &Registry) -> Result<IntGaugeVec, MetricsError> {
 }
 
 /// Counts the problems that `list` returns in `gauge`, and logs those that nothing else logs. Never completes.
-pub async fn watch(list: impl Fn() -> Vec<Problem>, gauge: IntGaugeVec, has_listener: bool) {
-    let interval = if has_listener {
-        INTERVAL
-    } else {
-        INTERVAL_WITHOUT_LISTENER
-    };
+pub async fn watch(
+    list: impl Fn() -> Vec<Problem>,
+    gauge: IntGaugeVec,
+    has_listener: impl Fn() -> bool,
+) {
     let mut throttles = throttles(Instant::now());
     loop {
         let problems = list();
@@ -326,6 +325,11 @@ pub async fn watch(list: impl Fn() -> Vec<Problem>, gauge: IntGaugeVec, has_list
         for problem in due(&problems, &mut throttles, Instant::now()) {
             tracing::warn!(target: LOG_TARGET, remedy = problem.remedy, "{}", problem.what);
         }
+        let interval = if has_listener() {
+            INTERVAL
+        } else {
+            INTERVAL_WITHOUT_LISTENER
+        };
         tokio::time::sleep(interval).await;
     }
 }

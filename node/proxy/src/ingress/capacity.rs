@@ -1,6 +1,7 @@
 //! The `connections_max` of a TCP ingress, and its division among sites and targets.
 
 use std::net::IpAddr;
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, LazyLock, Weak};
 use std::time::Duration;
@@ -69,6 +70,8 @@ impl Default for FullWarnings {
 #[derive(Debug)]
 pub(super) struct ConnectionPermit {
     pub(super) ingress: Arc<Ingress>,
+    /// The address at which the ingress has accepted the connection. A PROXY header does not change it.
+    pub(super) local: SocketAddr,
     gauge: IntGauge,
     /// A full `sites` ingress has accepted the connection only to learn its address.
     is_extra: AtomicBool,
@@ -125,10 +128,15 @@ impl Ingress {
         }
     }
 
-    pub(super) fn count_connection(self: &Arc<Self>, gauge: &IntGauge) -> ConnectionPermit {
+    pub(super) fn count_connection(
+        self: &Arc<Self>,
+        local: SocketAddr,
+        gauge: &IntGauge,
+    ) -> ConnectionPermit {
         self.capacity.extra.fetch_add(1, Ordering::AcqRel);
         let permit = ConnectionPermit {
             ingress: self.clone(),
+            local,
             gauge: gauge.clone(),
             is_extra: AtomicBool::new(true),
         };

@@ -16,6 +16,7 @@ impl Ingress {
             listen: self.name,
             site: site.map(Into::into),
             is_pooled: false,
+            is_published: self.settings().config.protocol.gateway().is_none(),
         }
     }
 

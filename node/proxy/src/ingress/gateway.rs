@@ -23,7 +23,7 @@ use mesh_proto::target::Target;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::revocation::{AdmittedClient, CurrentStream};
+use super::revocation::{AdmittedClient, CurrentStream, INGRESS_REMOVED};
 use super::tls::{ClientTls, ONLY_USERS, has_client_left};
 use super::{ConnectionPermit, Ingress, IngressError, ServeConnection, shards, tcp};
 use crate::access_log::logins::{LoginLog, RefusedLogin, Secret};
@@ -66,7 +66,7 @@ impl ServeConnection for Server {
         })
     }
 
-    async fn serve(self: Arc<Self>, socket: Box<dyn Socket>, _permit: ConnectionPermit) {
+    async fn serve(self: Arc<Self>, socket: Box<dyn Socket>, permit: ConnectionPermit) {
         let (ingress, peer) = (&self.ingress, socket.peer_addr());
         if !tcp::admits(ingress, self.kind, None, &*socket) {
             return;
@@ -80,6 +80,7 @@ impl ServeConnection for Server {
         };
         let client = Arc::new(GatewayClient {
             server: self.clone(),
+            local: permit.local,
             peer,
             tls,
             admitted: Mutex::default(),
@@ -126,6 +127,7 @@ impl Server {
 /// One connection.
 struct GatewayClient {
     server: Arc<Server>,
+    local: SocketAddr,
     peer: Option<SocketAddr>,
     tls: ClientTls,
     /// The password of the last admitted request, which each reload checks again.
@@ -169,13 +171,12 @@ impl GatewayClient {
                 user.ok_or(GatewayError::NotAllowed(ONLY_USERS))
             }
             AuthSpec::Login(_) | AuthSpec::Sso(_) => Err(GatewayError::NotAllowed(
-                "the new auth of this ingress needs its new kind: restart the proxy",
+                "an ingress of this kind cannot check its auth",
             )),
         }
     }
 
-    /// Checks that the connection may continue. Its token or certificate counts even without `end_revoked`, because a
-    /// tunnel has no next request that could be refused.
+    /// Checks that the connection may continue.
     fn check(&self) -> Result<(), String> {
         let ingress = &self.server.ingress;
         let mut client = AdmittedClient {
@@ -183,37 +184,24 @@ impl GatewayClient {
             tls: Some(&self.tls),
             ..AdmittedClient::default()
         };
-        let password = self.admitted.lock().clone();
-        match (password, ingress.ends_revoked()) {
-            (Some(password), true) => {
-                if let AuthSpec::Tokens(tokens) = &ingress.settings().config.auth {
-                    client.token = tokens.find(&password).map(|(digest, _)| digest);
-                }
-                self.stream
-                    .check(&ingress.context.router, ingress.readmit(&client))
+        let Some(password) = self.admitted.lock().clone() else {
+            return ingress.settings_for(&client).map(drop);
+        };
+        let admitted = ingress.current(self.local).and_then(|ingress| {
+            let config = &ingress.settings().config;
+            if let AuthSpec::Tokens(tokens) = &config.auth {
+                client.token = tokens.find(&password).map(|(digest, _)| digest);
             }
-            (None, true) => ingress.settings_for(&client).map(drop),
-            (Some(password), false) => {
-                self.actor(&password).map_err(|error| error.to_string())?;
-                self.check_after_removal(&password)
+            if let Some(keys) = config.protocol.gateway()
+                && let Some(agents) = &keys.agents
+                && let Some(stream) = self.stream.get()
+                && !agents.matches(&stream.request.agent, ingress.context.router.cluster())
+            {
+                return Err("the ingress no longer leads to this agent".to_owned());
             }
-            (None, false) => Ok(()),
-        }
-    }
-
-    /// A removed ingress gets no new settings. Its tunnels continue while another ingress accepts their token.
-    fn check_after_removal(&self, password: &[u8]) -> Result<(), String> {
-        let ingress = &self.server.ingress;
-        let config = ingress.context.settings.config();
-        let accepts = |auth: &AuthSpec| matches!(auth, AuthSpec::Tokens(tokens) if tokens.matches(password).is_some());
-        let bound = config.ingresses.iter().map(|other| &other.auth);
-        if ingress.removed.is_cancelled()
-            && self.needs_password()
-            && !bound.chain(&config.unbound_auth).any(accepts)
-        {
-            return Err("the ingress was removed, and no other one accepts the token".to_owned());
-        }
-        Ok(())
+            ingress.readmit(&client)
+        });
+        self.stream.check(&ingress.context.router, admitted)
     }
 }
 
@@ -241,6 +229,10 @@ impl Gateway for GatewayClient {
 
     fn authenticate(&self, credentials: &ProxyCredentials) -> Result<(), GatewayError> {
         let ingress = &self.server.ingress;
+        // A removed ingress gets no new `auth`.
+        if ingress.removed.is_cancelled() {
+            return Err(GatewayError::NotAllowed(INGRESS_REMOVED));
+        }
         let now = ingress.context.env.clock.unix_time();
         if self.tls.not_after.is_some_and(|end| now > end) {
             return Err(GatewayError::NotAllowed(

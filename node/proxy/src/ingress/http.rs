@@ -61,6 +61,7 @@ mod upgrade;
 mod upstream;
 mod webdav;
 
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 
@@ -113,6 +114,7 @@ impl Server {
     pub(super) async fn serve_accepted(
         self: Arc<Self>,
         mut socket: Box<dyn Socket>,
+        local: SocketAddr,
         tls: ClientTls,
         place: Option<&Arc<Place>>,
     ) {
@@ -125,7 +127,7 @@ impl Server {
         match preface {
             Ok(Ok(Some((first, is_http2)))) => {
                 let state = ConnectionState::new(!is_http2);
-                let user = Arc::new(UserConnection::new(state.clone(), peer, tls, place));
+                let user = Arc::new(UserConnection::new(state.clone(), local, peer, tls, place));
                 let served = Box::pin(abortable(
                     self.serve_requests(UserIo::new(socket, first, state), user.clone()),
                 ));
@@ -215,11 +217,8 @@ impl Server {
         service_fn(move |mut request| {
             let (server, user) = (server.clone(), user.clone());
             shards::in_connection(pin_in_place(|| async move {
-                // A client can delay the end of an HTTP/2 connection, and a removed ingress gets no new `auth`. With
-                // `end_revoked`, the last request of an HTTP/1 connection is refused too.
-                if server.ingress.removed.is_cancelled()
-                    && (!user.state.is_http1() || server.ingress.ends_revoked())
-                {
+                // A client can delay the end of its connection, and a removed ingress gets no new `auth`.
+                if server.ingress.removed.is_cancelled() {
                     return Err(h2::Error::from(h2::Reason::REFUSED_STREAM));
                 }
                 let last = LastRequest::of(&request);
@@ -283,7 +282,7 @@ impl ServeConnection for Server {
         })
     }
 
-    async fn serve(self: Arc<Self>, socket: Box<dyn Socket>, _permit: ConnectionPermit) {
+    async fn serve(self: Arc<Self>, socket: Box<dyn Socket>, permit: ConnectionPermit) {
         let peer = socket.peer_addr();
         let (socket, tls) = match self.ingress.accept_tls(socket).await {
             Ok(accepted) => accepted,
@@ -293,7 +292,7 @@ impl ServeConnection for Server {
                 return;
             }
         };
-        self.serve_accepted(socket, tls, None).await;
+        self.serve_accepted(socket, permit.local, tls, None).await;
     }
 
     async fn background(self: Arc<Self>) {

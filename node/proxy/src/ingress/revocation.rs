@@ -1,10 +1,12 @@
 //! Checks the clients of open connections and requests against the current rules of their ingress and site.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Weak};
 
 use mesh_config::secret::Digest;
-use mesh_config::{AliasRule, AuthSpec, Backend, IngressProtocol, RefusedAddress, Site};
+use mesh_config::{
+    AliasRule, AuthSpec, Backend, IngressProtocol, RefusedAddress, Site, listens_at,
+};
 use mesh_io::tasks::or_pending;
 use mesh_link::final_end;
 use mesh_proto::actor::Actor;
@@ -19,6 +21,7 @@ use crate::router::stream::Stream;
 use crate::router::stream::open::OpenStream;
 use crate::router::{Readmission, Router};
 
+pub(super) const INGRESS_REMOVED: &str = "the ingress was removed";
 pub(super) const SITE_REMOVED: &str = "the ingress no longer serves the site";
 
 /// What a client has proved when it was admitted.
@@ -78,8 +81,23 @@ impl CurrentStream {
 }
 
 impl Ingress {
-    pub(super) fn ends_revoked(&self) -> bool {
-        self.context.settings.config().end_revoked
+    /// Returns the ingress whose rules apply to a connection that this one has accepted at `local`. That is another one
+    /// if a reload has changed `listen`, and the new value still includes `local`.
+    pub(super) fn current(self: &Arc<Self>, local: SocketAddr) -> Result<Arc<Self>, String> {
+        if !self.removed.is_cancelled() {
+            return Ok(self.clone());
+        }
+        let settings = self.settings();
+        let running = self.context.running.now();
+        let successors = running.iter().filter_map(Weak::upgrade).filter(|other| {
+            other.name.ports().contains(&local.port())
+                && listens_at(other.address.ip(), local.ip())
+                && other.settings().config.speaks_like(&settings.config)
+        });
+        // Where a host permits several, the most specific one gets the connections.
+        successors
+            .min_by_key(|other| (other.address.ip().is_unspecified(), other.address.is_ipv6()))
+            .ok_or_else(|| INGRESS_REMOVED.to_owned())
     }
 
     /// Completes with the reason when `check` fails, now or after a reload, or when the client's certificate is denied or
@@ -155,24 +173,15 @@ impl Ingress {
         })
     }
 
-    /// Like [`Self::readmit`], at a port of a `tcp` ingress. After a change of its range, another ingress has that port.
+    /// Like [`Self::readmit`], at a port of a `tcp` ingress.
     pub(super) fn readmit_at_port(
         &self,
         client: &AdmittedClient<'_>,
         port: u16,
     ) -> Result<Readmission, String> {
-        let has_port = |other: &Arc<Self>| {
-            other.address.ip() == self.address.ip() && other.backend_at(port).is_some()
-        };
-        let running = self
-            .removed
-            .is_cancelled()
-            .then(|| self.context.running.now());
-        let successor = running.and_then(|all| all.iter().filter_map(Weak::upgrade).find(has_port));
-        let ingress = successor.as_deref().unwrap_or(self);
         Ok(Readmission {
-            backend: ingress.backend_at(port),
-            ..ingress.readmit(client)?
+            backend: self.backend_at(port),
+            ..self.readmit(client)?
         })
     }
 
@@ -182,7 +191,7 @@ impl Ingress {
         client: &AdmittedClient<'_>,
     ) -> Result<Arc<IngressSettings>, String> {
         if self.removed.is_cancelled() {
-            return Err("the ingress was removed".to_owned());
+            return Err(INGRESS_REMOVED.to_owned());
         }
         let settings = self.settings();
         settings

@@ -1,5 +1,6 @@
 //! The ingresses of a running proxy, which follow its config.
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, OnceLock, Weak};
 
@@ -8,6 +9,7 @@ use mesh_io::live::Live;
 use mesh_io::net::BoxFuture;
 use mesh_io::tasks::Tasks;
 use mesh_io::throttle::Throttle;
+use mesh_proto::IpProtocol;
 use mesh_proto::actor::Actor;
 use mesh_proto::principal::Principal;
 use mesh_proto::site::SiteTable;
@@ -19,14 +21,16 @@ use tokio_util::sync::CancellationToken;
 
 use super::bandwidth::BandwidthLimit;
 use super::capacity::Capacity;
-use super::ports::{self, BindError, Binding, BoundPorts};
+use super::ports::{BindError, Binding, BoundPorts, VacatedPorts};
 use super::tls_context::{ServerContext, TargetConfigs};
 use super::visitors::Visitors;
 use super::{
     Ingress, IngressContext, IngressError, IngressSettings, ServeConnection, https, open_files,
     proxy_protocol, serve, tls, udp,
 };
+use crate::context::lifecycle::Phase;
 use crate::context::metrics::outcomes::OutcomeCounters;
+use crate::listen::websocket::port::may_conflict;
 
 /// The number of ingresses that report the expiry of their certificate even if an earlier one has the same. Each
 /// series becomes a problem and an alert.
@@ -76,28 +80,12 @@ impl Ingresses {
         }
     }
 
-    /// Prepares the ingresses of `config`, and binds the new listeners. An ingress is identified by
-    /// its ports in the config.
+    /// Prepares the ingresses of `config`, and binds the new listeners. A running ingress stays if the config has one
+    /// with its ports that speaks the same protocol.
     ///
     /// # Errors
     /// Returns [`IngressError`] if an ingress cannot start. The running ingresses are then unchanged.
-    pub(crate) fn prepare(&self, config: &ProxySpec) -> Result<Vec<PreparedIngress>, IngressError> {
-        self.prepare_all(config, true)
-    }
-
-    /// Like [`Self::prepare`], but keeps only the sockets of the running ingresses.
-    pub(crate) fn prepare_restart(
-        &self,
-        config: &ProxySpec,
-    ) -> Result<Vec<PreparedIngress>, IngressError> {
-        self.prepare_all(config, false)
-    }
-
-    fn prepare_all(
-        &self,
-        config: &ProxySpec,
-        keeps_running: bool,
-    ) -> Result<Vec<PreparedIngress>, IngressError> {
+    pub(crate) fn prepare(&self, config: &ProxySpec) -> Result<PreparedIngresses, IngressError> {
         let _entered = self.runtime.enter();
         // Several ingresses can have the port 0.
         let mut running: BTreeMap<ListenRange, VecDeque<_>> = BTreeMap::new();
@@ -109,15 +97,22 @@ impl Ingresses {
         let same: Vec<_> = ingresses
             .iter()
             .map(|ingress| {
-                running
-                    .get_mut(&ingress.range())
-                    .filter(|_| keeps_running)?
-                    .pop_front()
+                let same_ports = running.get_mut(&ingress.range())?;
+                let position = same_ports
+                    .iter()
+                    .position(|old| old.settings().config.speaks_like(ingress))?;
+                same_ports.remove(position)
             })
             .collect();
-        let mut vacated = BoundPorts::default();
+        // Declared before `prepared`, so that an error drops the new sockets first.
+        let vacated = RefCell::new(VacatedPorts::new(
+            self.context.clone(),
+            self.runtime.clone(),
+        ));
+        let mut vacates_node_port = false;
         for removed in running.into_values().flatten() {
-            vacated.extend(&removed.ports);
+            vacated.borrow_mut().add(&removed.ports);
+            vacates_node_port |= removed.has_node_port;
         }
         let port_count = ingresses.iter().map(|it| usize::from(it.port_count)).sum();
         let clock = &self.context.env.clock;
@@ -158,14 +153,25 @@ impl Ingresses {
                 sites: &config.sites,
                 running: same,
                 vacated: &vacated,
+                vacates_node_port,
             })?);
         }
-        Ok(prepared)
+        Ok(PreparedIngresses {
+            ingresses: prepared,
+            vacated: Some(vacated.into_inner()),
+        })
     }
 
     /// Replaces the ingresses with those that were prepared for `config`. Removed ones accept no further
     /// connections. This is the last step of a reload, after which all open streams check their rights.
-    pub(crate) fn replace(&mut self, prepared: Vec<PreparedIngress>, config: &ProxySpec) {
+    pub(crate) fn replace(&mut self, prepared: PreparedIngresses, config: &ProxySpec) {
+        let PreparedIngresses {
+            ingresses: prepared,
+            vacated,
+        } = prepared;
+        if let Some(vacated) = vacated {
+            vacated.release();
+        }
         let env = &self.context.env;
         let staying: BTreeSet<_> = prepared
             .iter()
@@ -199,6 +205,7 @@ impl Ingresses {
                     let connections = env.metrics.ingress(ingress.name, connections_max);
                     self.tasks.spawn_on(serve(connections), &self.runtime);
                 }
+                Action::KeepClosed => {}
             }
             let name = certificate(ingress.name);
             let certificates = &ingress.settings().config.certificates;
@@ -235,16 +242,24 @@ impl Ingresses {
     }
 }
 
-/// An ingress of a new config. Applying it cannot fail.
-pub(crate) struct PreparedIngress {
-    ingress: Arc<Ingress>,
-    action: Action,
+/// The ingresses of a new config. Dropping them leaves the running ones as they were.
+#[derive(Default)]
+pub(crate) struct PreparedIngresses {
+    ingresses: Vec<PreparedIngress>,
+    /// Declared last, so that the new sockets are closed when it opens the previous ones again.
+    vacated: Option<VacatedPorts>,
 }
 
-impl PreparedIngress {
-    pub(crate) fn accepts_nodes(&self) -> bool {
-        self.ingress.accepts_nodes()
+impl PreparedIngresses {
+    pub(crate) fn accept_nodes(&self) -> bool {
+        self.ingresses.iter().any(|new| new.ingress.accepts_nodes())
     }
+}
+
+/// An ingress of a new config. Applying it cannot fail.
+pub(super) struct PreparedIngress {
+    ingress: Arc<Ingress>,
+    action: Action,
 }
 
 enum Action {
@@ -252,6 +267,9 @@ enum Action {
     Update(Box<IngressSettings>),
     /// Creates the task of a new ingress from the gauge of its connections.
     Start(Box<dyn FnOnce(IntGauge) -> BoxFuture<'static, ()> + Send>),
+    /// The proxy drains, and its next process may have bound the ports. The new ingress only supplies the rules for the
+    /// open connections at its address.
+    KeepClosed,
 }
 
 /// One `[[ingress]]` of a new config.
@@ -264,16 +282,18 @@ pub(super) struct ConfigEntry<'a> {
     port_count: usize,
     pub(super) config: &'a IngressSpec,
     sites: &'a Arc<SiteTable<Site>>,
-    /// The running ingress with the same ports.
+    /// The running ingress with the same ports and protocol.
     running: Option<&'a Arc<Ingress>>,
     /// The ports of the running ingresses that the config no longer has.
-    vacated: &'a BoundPorts,
+    vacated: &'a RefCell<VacatedPorts>,
+    /// Whether one of those has the port for the WebSockets of nodes.
+    vacates_node_port: bool,
 }
 
 impl ConfigEntry<'_> {
     /// Loads the TLS settings. For a new ingress, also binds the TCP listeners that `S` will serve.
     pub(super) fn prepare<S: ServeConnection>(&self) -> Result<PreparedIngress, IngressError> {
-        self.prepare_with(S::ALPN, ports::bind_tcp, |listeners, ingress| {
+        self.prepare_with(S::ALPN, VacatedPorts::bind_tcp, |listeners, ingress| {
             let server = Arc::new(S::new(ingress.clone())?);
             Ok(Action::Start(Box::new(|connections| {
                 Box::pin(serve(listeners, ingress, server, connections))
@@ -283,7 +303,7 @@ impl ConfigEntry<'_> {
 
     /// Like [`Self::prepare`], for the kind `udp`.
     pub(super) fn prepare_udp(&self) -> Result<PreparedIngress, IngressError> {
-        self.prepare_with(&[], ports::bind_udp, |sockets, ingress| {
+        self.prepare_with(&[], VacatedPorts::bind_udp, |sockets, ingress| {
             Ok(Action::Start(Box::new(|flows| {
                 Box::pin(udp::serve(sockets, ingress, flows))
             })))
@@ -293,7 +313,7 @@ impl ConfigEntry<'_> {
     fn prepare_with<P>(
         &self,
         alpn: &'static [&'static [u8]],
-        bind: impl FnOnce(&IngressContext, ListenRange, &BoundPorts) -> Result<Binding<P>, BindError>,
+        bind: impl FnOnce(&mut VacatedPorts, ListenRange) -> Result<Binding<P>, BindError>,
         start: impl FnOnce(P, Arc<Ingress>) -> Result<Action, IngressError>,
     ) -> Result<PreparedIngress, IngressError> {
         let address = self.config.listen;
@@ -324,6 +344,12 @@ impl ConfigEntry<'_> {
                 action: Action::Update(Box::new(settings)),
             });
         }
+        if self.context.lifecycle.phase() == Phase::Draining {
+            return Ok(PreparedIngress {
+                ingress: self.create(settings, self.config.range(), BoundPorts::default()),
+                action: Action::KeepClosed,
+            });
+        }
         let bind_error = |(address, error)| IngressError::Bind {
             index: self.index,
             address,
@@ -334,13 +360,31 @@ impl ConfigEntry<'_> {
             name,
             ports,
             sockets,
-        } = bind(self.context, self.config.range(), self.vacated).map_err(bind_error)?;
+        } = bind(&mut self.vacated.borrow_mut(), self.config.range()).map_err(bind_error)?;
+        let ingress = self.create(settings, name, ports);
+        let action = start(sockets, ingress.clone())?;
+        Ok(PreparedIngress { ingress, action })
+    }
+
+    fn create(
+        &self,
+        settings: IngressSettings,
+        name: ListenRange,
+        ports: BoundPorts,
+    ) -> Arc<Ingress> {
+        // The address for nodes changes only with a restart, so they follow an ingress whose address changes earlier.
+        let has_node_port = self.context.websocket.port.address.is_some_and(|address| {
+            name.protocol == IpProtocol::Tcp
+                && (address == name.first
+                    || (self.vacates_node_port && may_conflict(address, name.first)))
+        });
         let ingress = Arc::new(Ingress {
             context: self.context.clone(),
             settings: Live::new(settings),
             address: name.first,
             name,
             ports,
+            has_node_port,
             anonymous: Actor::from(Principal::Ingress(name.to_string()))
                 .choosing_target(self.config.is_gateway()),
             https: Live::new(Weak::new()),
@@ -352,8 +396,7 @@ impl ConfigEntry<'_> {
             header_warnings: Mutex::new(Throttle::every(proxy_protocol::WARNING_INTERVAL)),
         });
         ingress.bandwidth.set(self.config.bytes_per_second);
-        let action = start(sockets, ingress.clone())?;
-        Ok(PreparedIngress { ingress, action })
+        ingress
     }
 }
 

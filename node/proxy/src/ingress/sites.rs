@@ -2,6 +2,7 @@
 //! client certificates it needs. Requests are served by `http`.
 
 use std::io;
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use mesh_config::{AuthSpec, Backend, SiteScheme};
@@ -45,7 +46,7 @@ struct PassthroughSite {
 }
 
 impl Server {
-    async fn serve_at(&self, place: &Arc<Place>, socket: Box<dyn Socket>) {
+    async fn serve_at(&self, place: &Arc<Place>, socket: Box<dyn Socket>, local: SocketAddr) {
         if place.arrive().await.is_err() {
             return self.refuse_as_full(&*socket);
         }
@@ -60,7 +61,7 @@ impl Server {
             Ok(Some(SiteConnection::Http(socket, client))) => {
                 self.http
                     .clone()
-                    .serve_accepted(socket, client, Some(place))
+                    .serve_accepted(socket, local, client, Some(place))
                     .await;
             }
             Ok(Some(SiteConnection::Passthrough(socket, site))) => {
@@ -72,7 +73,7 @@ impl Server {
                     .application(Some(&site.label), self.ingress.context.router.cluster());
                 place.set_usage(Usage::Passthrough(application.target));
                 shards::pin_to_home();
-                Box::pin(self.pass_through(socket, &site)).await;
+                Box::pin(self.pass_through(socket, local, &site)).await;
             }
             Ok(None) => {}
             Err(error) if has_client_left(&error) => {}
@@ -119,16 +120,18 @@ impl Server {
         }
     }
 
-    async fn pass_through(&self, socket: Box<dyn Socket>, site: &PassthroughSite) {
+    async fn pass_through(
+        &self,
+        socket: Box<dyn Socket>,
+        local: SocketAddr,
+        site: &PassthroughSite,
+    ) {
         let (ingress, current) = (&self.ingress, CurrentStream::default());
         let client = AdmittedClient {
             address: socket.peer_addr().map(|peer| peer.ip()),
             ..AdmittedClient::default()
         };
         let check = || {
-            if !ingress.ends_revoked() {
-                return Ok(());
-            }
             let stream = current.get();
             let visit = SiteVisit {
                 label: &site.label,
@@ -139,10 +142,10 @@ impl Server {
                     .as_ref()
                     .map(|it| (&it.request.agent, &it.request.target)),
             };
-            current.check(
-                &ingress.context.router,
-                ingress.readmit_at_site(&client, &visit),
-            )
+            let admitted = ingress
+                .current(local)
+                .and_then(|ingress| ingress.readmit_at_site(&client, &visit));
+            current.check(&ingress.context.router, admitted)
         };
         socket.set_reset_on_close(true);
         tokio::select! {
@@ -247,11 +250,12 @@ impl ServeConnection for Server {
     }
 
     async fn serve(self: Arc<Self>, socket: Box<dyn Socket>, permit: ConnectionPermit) {
+        let local = permit.local;
         let place = Place::new(permit, socket.peer_addr().map(|peer| peer.ip()));
         tokio::select! {
             biased;
             () = when_woken(place.displaced()) => {}
-            () = self.serve_at(&place, socket) => {}
+            () = self.serve_at(&place, socket, local) => {}
         }
     }
 

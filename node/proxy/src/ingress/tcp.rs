@@ -12,7 +12,7 @@ use mesh_proto::refusal::Reason;
 use tokio::time::Instant;
 
 use super::revocation::{AdmittedClient, CurrentStream};
-use super::tls::{ClientTls, ONLY_USERS, has_client_left};
+use super::tls::{ClientTls, has_client_left};
 use super::{ConnectionPermit, Ingress, IngressError, ServeConnection, proxy_protocol};
 use crate::context::metrics::outcomes::Outcome;
 
@@ -37,7 +37,7 @@ impl ServeConnection for Server {
         Arc::new(Self { ingress, offset })
     }
 
-    async fn serve(self: Arc<Self>, socket: Box<dyn Socket>, _permit: ConnectionPermit) {
+    async fn serve(self: Arc<Self>, socket: Box<dyn Socket>, permit: ConnectionPermit) {
         let peer = socket.peer_addr();
         // A reload can change the backend, but not the kind.
         let backend = if let IngressProtocol::Tcp(ports) = &self.ingress.settings().config.protocol
@@ -57,7 +57,7 @@ impl ServeConnection for Server {
                 let why = if is_of_former_authority(&self.ingress, &client) {
                     "the client's certificate is not from the current auth.client_ca".to_owned()
                 } else {
-                    let check = || self.check(peer, &client, &current);
+                    let check = || self.check(permit.local, peer, &client, &current);
                     let end = client
                         .not_after
                         .filter(|_| kube::is_target(&backend.target));
@@ -80,33 +80,22 @@ impl ServeConnection for Server {
 }
 
 impl Server {
-    /// Checks that a connection may continue. Without `end_revoked`, only another kind of `auth` ends it.
+    /// Checks that a connection may continue.
     fn check(
         &self,
+        local: SocketAddr,
         peer: Option<SocketAddr>,
         tls: &ClientTls,
         current: &CurrentStream,
     ) -> Result<(), String> {
-        let ingress = &self.ingress;
-        if ingress.ends_revoked() {
-            let client = AdmittedClient {
-                address: peer.map(|peer| peer.ip()),
-                tls: Some(tls),
-                ..AdmittedClient::default()
-            };
-            let admitted = ingress.readmit_at_port(&client, ingress.address.port() + self.offset);
-            return current.check(&ingress.context.router, admitted);
-        }
-        let auth = &ingress.settings().config.auth;
-        if *auth != AuthSpec::Open && tls.certificate().is_none() {
-            return Err(
-                "the ingress has auth, and the client has presented no certificate".to_owned(),
-            );
-        }
-        if *auth == AuthSpec::Users && tls.identity.is_none() {
-            return Err(ONLY_USERS.to_owned());
-        }
-        Ok(())
+        let client = AdmittedClient {
+            address: peer.map(|peer| peer.ip()),
+            tls: Some(tls),
+            ..AdmittedClient::default()
+        };
+        let ingress = self.ingress.current(local);
+        let admitted = ingress.and_then(|ingress| ingress.readmit_at_port(&client, local.port()));
+        current.check(&self.ingress.context.router, admitted)
     }
 }
 

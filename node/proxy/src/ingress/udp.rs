@@ -51,7 +51,7 @@ pub(super) async fn serve(ports: Vec<Arc<UdpPort>>, ingress: Arc<Ingress>, gauge
         let (flows, leaving) = (flows.clone(), leaving.clone());
         tasks.spawn(async move {
             let _reader = port.reader.acquire().await;
-            flows.serve(port.socket.clone(), origin, leaving).await;
+            flows.serve(port.clone(), origin, leaving).await;
         });
     }
     let lifecycle = &ingress.context.lifecycle;
@@ -194,7 +194,7 @@ impl FlowOrigin for Origin {
     }
 }
 
-/// Returns the keys of the kind, which no reload can change to another.
+/// Returns the keys of the kind. Another kind would be another ingress.
 fn spec_of(settings: &IngressSettings) -> Option<&UdpSpec> {
     let IngressProtocol::Udp(spec) = &settings.config.protocol else {
         return None;

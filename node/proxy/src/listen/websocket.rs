@@ -13,7 +13,7 @@
 
 mod connection;
 mod pending;
-mod port;
+pub(crate) mod port;
 mod request;
 
 use std::collections::BTreeMap;

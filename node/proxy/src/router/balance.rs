@@ -576,6 +576,9 @@ impl<'a> Attempts<'a> {
         request.entry = self.entry.clone();
         request.extensions.is_probe = self.is_probe;
         request.extensions.client = self.client;
+        if let DialEntry::Ingress { is_published, .. } = self.entry {
+            request.extensions.is_published = Some(is_published);
+        }
         request.extensions.application = self.application.map(|application| application.site);
         request.extensions.backend = self.application.map(|application| application.target);
         Attempt {

@@ -24,6 +24,8 @@ pub(crate) struct DialExtensions {
     /// Identifies the *backend* of a site: its agents and its target. If one client address holds most streams to a
     /// backend, a proxy may end one of them to *make room* for another client (see `stream/room.rs`).
     pub(super) backend: Option<ApplicationId>,
+    /// For the client of an ingress: whether a site or a port has chosen the target, which a reload can then move.
+    pub(super) is_published: Option<bool>,
     /// The dial is a *probe*, which only tests the path, as for `mesh explain`. Its result is logged, but it is not
     /// counted, and a refusal is not remembered.
     pub(crate) is_probe: bool,
@@ -50,6 +52,7 @@ impl DialExtensions {
             client: None,
             application: None,
             backend: None,
+            is_published: None,
             is_probe: false,
             requester: None,
         }
@@ -73,6 +76,7 @@ impl DialExtensions {
         if sender == Neighbour::Peer {
             read.is_probe = dial.is_probe();
             read.client = dial.client();
+            read.is_published = dial.has_published_target();
             read.backend = dial.backend().map(ApplicationId);
         }
         read
@@ -95,6 +99,9 @@ impl DialExtensions {
             if let Some(backend) = self.backend.filter(|_| makes_room()) {
                 dial = dial.with_backend(backend.0);
             }
+        }
+        if let Some(is_published) = self.is_published.filter(|_| receiver == Neighbour::Peer) {
+            dial = dial.with_published_target(is_published);
         }
         if let Some(application) = self.application.filter(|_| receiver != Neighbour::Client) {
             dial = dial.with_application(application.0);

@@ -50,6 +50,8 @@ pub(crate) enum DialEntry {
         site: Option<Arc<str>>,
         /// The stream carries the HTTP requests of several clients, which have their own lines in the log.
         is_pooled: bool,
+        /// A site or a port has chosen the target, and not the client.
+        is_published: bool,
     },
 }
 

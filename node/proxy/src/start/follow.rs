@@ -99,7 +99,6 @@ impl ProxyReload {
         }
         self.snapshots.add_denials(&snapshot);
         let applied = self.apply_combined(combined);
-        // Also after a success, because a listener that waits for a restart keeps its previous files.
         let removals = self.apply_removals(&files);
         match &applied {
             Ok(changed) => {

@@ -1,6 +1,5 @@
 //! Applies a new config to a running proxy.
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -11,7 +10,6 @@ use parking_lot::Mutex;
 
 use super::{StartError, advertised};
 use crate::context::environment::Environment;
-use crate::context::lifecycle::{Closure, Lifecycle, Phase};
 use crate::context::settings::ProxySettings;
 use crate::directory::AgentDirectory;
 use crate::directory::members::SharedMembership;
@@ -27,7 +25,6 @@ pub struct ProxyReload {
     pub(super) env: Arc<Environment>,
     pub(super) snapshots: Arc<Snapshots>,
     pub settings: Arc<ProxySettings>,
-    lifecycle: Arc<Lifecycle>,
     directory: Arc<AgentDirectory>,
     membership: Arc<SharedMembership>,
     router: Arc<Router>,
@@ -45,7 +42,6 @@ impl Proxy {
             env: self.env.clone(),
             snapshots: self.reporter.snapshots.clone(),
             settings: self.settings.clone(),
-            lifecycle: self.lifecycle.clone(),
             directory: self.directory.clone(),
             membership: self.membership.clone(),
             router: self.router.clone(),
@@ -60,8 +56,8 @@ impl Proxy {
 
 impl ProxyReload {
     /// Applies those settings of another config that can change while the proxy runs. The config must have the
-    /// same identity. Open connections continue, except those to clusters and nodes that the new config does not
-    /// trust. After an error, nothing has changed.
+    /// same identity. Open connections continue, except those that the new config no longer allows.
+    /// After an error, nothing has changed.
     ///
     /// # Errors
     /// When the certificates cannot be used, a new ingress cannot listen, or the profile of the proxy is too large
@@ -88,43 +84,15 @@ impl ProxyReload {
         loaded: Option<Arc<DenyList>>,
     ) -> Result<Reloaded, StartError> {
         let before = self.settings.config();
-        let unserved = (self.lifecycle.closure() == Some(Closure::Starting)).then(|| new.clone());
-        let (mut config, mut reloaded) = before.apply_reload(new);
-        // A follower that has admitted no one yet needs no second restart for the changes that it has missed.
-        let unserved = unserved.filter(|_| !reloaded.needs_restart.is_empty());
-        let restarts_ingresses = unserved.is_some();
-        if let Some(new) = unserved {
-            let empty = ProxySpec {
-                ingresses: Vec::new(),
-                sites: Arc::default(),
-                ..ProxySpec::clone(&before)
-            };
-            (config, reloaded) = empty.apply_reload(new);
-        }
+        let (config, reloaded) = before.apply_reload(new);
         let mut ingresses = self.ingresses.lock();
-        if self.lifecycle.phase() == Phase::Draining {
-            // The listeners are closed, and the next process may have bound the new ports. Several can have the port 0.
-            let mut running: BTreeMap<_, Vec<_>> = BTreeMap::new();
-            for ingress in &before.ingresses {
-                running.entry(ingress.range()).or_default().push(ingress);
-            }
-            for new in std::mem::take(&mut config.ingresses) {
-                match running.get_mut(&new.range()).and_then(Vec::pop) {
-                    Some(_) => config.ingresses.push(new),
-                    None => config.unbound_auth.push(new.auth),
-                }
-            }
-        }
         // Every step that can fail comes first, so that an error changes nothing.
         let server = listen::server_config(
             &self.env.endpoint_parts(&config.common, &self.keys),
             &self.settings,
             &self.directory,
         )?;
-        let prepared = match restarts_ingresses {
-            true => ingresses.prepare_restart(&config)?,
-            false => ingresses.prepare(&config)?,
-        };
+        let prepared = ingresses.prepare(&config)?;
         let quic = &config.common.quic;
         let old_quic = &before.common.quic;
         if (&quic.advertise, &quic.peer_advertise)

@@ -469,7 +469,6 @@ fn a_repeated_command_keeps_the_role_of_the_proxy() -> Result {
     let original = fs::read_to_string(hosts.path(FIRST))?;
     // The config of version 0.4.0.
     hosts.edit(FIRST, "serve_config = \"shared\"\n", "")?;
-    hosts.edit(FIRST, "end_revoked = true\n", "")?;
     repeat()?;
     hosts.run(
         &format!("{} --serve-config", hosts.cluster),

@@ -37,10 +37,7 @@ fn start() -> Result<(Company, Service)> {
         target.addr,
         "auth.sso = ['group:ops', 'group:finance']",
     );
-    Ok((
-        Company::start(&format!("end_revoked = false\n{live}"), &[])?,
-        target,
-    ))
+    Ok((Company::start(&live, &[])?, target))
 }
 
 /// A person with a WebSocket at one proxy, and an idle response at the other.
@@ -167,7 +164,7 @@ fn a_ticket_has_the_lifetime_of_the_signer(company: &Company) -> Result {
 }
 
 #[test]
-fn a_removed_entry_ends_open_requests_only_with_end_revoked() -> Result {
+fn a_removed_entry_ends_open_requests() -> Result {
     let (company, _target) = start()?;
     let (mut alice, mut carol) = (
         OpenPage::of(&company, "alice", "platform-ops")?,
@@ -177,10 +174,6 @@ fn a_removed_entry_ends_open_requests_only_with_end_revoked() -> Result {
     for _proxy in 0..2 {
         carol.visitor.fetch(&company.url("live", "/"))?.expect(403);
     }
-    carol.echoes()?;
-    company
-        .sites
-        .edit_proxies("end_revoked = false", "end_revoked = true")?;
     carol.wait_for_end();
     alice.echoes()?;
 

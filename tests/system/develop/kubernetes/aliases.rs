@@ -1,4 +1,4 @@
-//! The aliases of discovered Services in audits, and with `end_revoked`. The agent is connected only to p1.
+//! The aliases of discovered Services in audits, and after reloads. The agent is connected only to p1.
 
 use std::fs;
 
@@ -100,7 +100,7 @@ fn explain_and_access_name_the_alias_that_a_grant_covers() -> Result {
 }
 
 #[test]
-fn end_revoked_ends_requests_to_an_alias_that_a_wildcard_site_now_refuses() -> Result {
+fn a_reload_ends_requests_to_an_alias_that_a_wildcard_site_now_refuses() -> Result {
     let (mut office, _server) = start()?;
     for name in ["admin", "admin-2", "wiki"] {
         set_service(&office, name, &[8002])?;
@@ -115,11 +115,7 @@ fn end_revoked_ends_requests_to_an_alias_that_a_wildcard_site_now_refuses() -> R
     let publish = |file: &str, port: u16| {
         let ingress = format!("[[ingress]]\nkind = 'sites'\nlisten = '127.0.0.1:{port}'\n");
         let wildcard = site("*", "{}");
-        append(
-            shared,
-            file,
-            &format!("\nend_revoked = true\n{ingress}{wildcard}"),
-        )
+        append(shared, file, &format!("\n{ingress}{wildcard}"))
     };
     office.proxy.reloads_after(|| publish("p1.toml", 8441))?;
     publish("p2.toml", 8442)?;

@@ -64,7 +64,8 @@ pub(super) fn public_address(text: &str, ipv6: bool) -> Result<(String, SocketAd
 
 /// Returns the principal that `ingress` had before IPv6 was added to it, if the file at `path` has a grant for that.
 ///
-/// That grant must stay. A reload applies the new grants at once, but each proxy keeps its listener until it restarts.
+/// That grant must stay. A proxy that has not been upgraded applies the new grants at once, but keeps its listener until
+/// it restarts.
 pub(super) fn ipv4_principal(path: &Path, ingress: &str) -> Option<String> {
     let former = ingress.replace("[::]", "0.0.0.0");
     let is_granted = read(path).is_ok_and(|text| text.contains(&quoted(&former)));
@@ -274,7 +275,8 @@ impl ProxyTemplate<'_> {
     /// An `installed` proxy keeps the keys for which the command has no option.
     fn further_keys(&self, installed: Option<&MainConfig>) -> String {
         let mut lines = String::new();
-        if installed.is_none_or(|it| it.get("end_revoked").is_some()) {
+        // It has no effect, but a rollback needs it.
+        if installed.is_some_and(|it| it.get("end_revoked").is_some()) {
             lines += "end_revoked = true\n";
         }
         if self.share_acme_keys {

@@ -34,7 +34,6 @@ impl Site {
             auth,
             ingresses,
             is_monitored,
-            awaits_restart,
             destination: _,
             http_target,
             keys,
@@ -97,7 +96,6 @@ impl Site {
             ("standby", keys.standby.as_ref().map(ToString::to_string)),
             ("monitor", flag(*is_monitored)),
             ("send_proxy", send_proxy),
-            ("suspended", flag(*awaits_restart)),
         ]
     }
 
@@ -122,10 +120,5 @@ impl Site {
         report.add_changed(stored.changed);
         report.add_changed(stored.needs_restart);
         report.changed
-    }
-
-    /// Whether the site is not served until a restart.
-    pub fn is_suspended(&self) -> bool {
-        self.awaits_restart
     }
 }

@@ -25,6 +25,7 @@ use mesh_proto::wire::TraceContext;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use super::exchange::UserConnection;
 use super::revocation::RequestAdmission;
 use super::timing::RequestTimer;
 use crate::access_log::logins::{RefusedLogin, Secret};
@@ -56,6 +57,7 @@ pub(super) struct AccessLogEntry {
     method: Method,
     /// Without the query, which may contain secrets.
     pub(super) path: String,
+    pub(super) local: SocketAddr,
     pub(super) peer: Option<SocketAddr>,
     actor: OnceLock<Actor>,
     /// The address that a trusted proxy has reported.
@@ -93,13 +95,13 @@ impl AccessLogEntry {
     /// Begins the entry of a request. `bodyless` is true for a request without a body.
     pub(super) fn begin(
         ingress: Arc<Ingress>,
-        connection: Arc<ConnectionState>,
+        user: &UserConnection,
         method: Method,
         path: &str,
-        peer: Option<SocketAddr>,
         bodyless: bool,
         trace: TraceContext,
     ) -> Self {
+        let connection = user.state.clone();
         connection.request_began(bodyless);
         connection.set_body_unread(true);
         let started = Instant::now();
@@ -111,7 +113,8 @@ impl AccessLogEntry {
             dialled_by: OnceLock::new(),
             method,
             path: request_target::readable(path).into_owned(),
-            peer,
+            local: user.local,
+            peer: user.peer,
             actor: OnceLock::new(),
             client: OnceLock::new(),
             site: OnceLock::new(),

@@ -44,6 +44,8 @@ const TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
 #[derive(Debug)]
 pub(super) struct UserConnection {
     pub(super) state: Arc<ConnectionState>,
+    /// The address at which the ingress has accepted it.
+    pub(super) local: SocketAddr,
     pub(super) peer: Option<SocketAddr>,
     pub(super) tls: Arc<ClientTls>,
     /// Cancelled to close the connection after its current requests.
@@ -64,6 +66,7 @@ pub(super) struct UserConnection {
 impl UserConnection {
     pub(super) fn new(
         state: Arc<ConnectionState>,
+        local: SocketAddr,
         peer: Option<SocketAddr>,
         tls: ClientTls,
         place: Option<&Arc<Place>>,
@@ -74,6 +77,7 @@ impl UserConnection {
         }
         Self {
             state,
+            local,
             peer,
             tls: Arc::new(tls),
             closing: CancellationToken::new(),
@@ -141,10 +145,9 @@ impl Server {
         let trace = context.router.traces.continue_trace(user_trace);
         let access = Arc::new(AccessLogEntry::begin(
             self.ingress.clone(),
-            connection.state.clone(),
+            connection,
             method.clone(),
             request.uri().path(),
-            connection.peer,
             request.body().is_end_stream(),
             trace,
         ));

@@ -1,5 +1,4 @@
-//! Ends the open requests and upgraded connections that `proxy.end_revoked` no longer allows, and those whose login has
-//! ended.
+//! Ends the open requests and upgraded connections that are no longer allowed, and those whose login has ended.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -113,9 +112,6 @@ impl AccessLogEntry {
         if let Some(visitor) = &admission.visitor {
             visitor.check_denial(&self.ingress.context)?;
         }
-        if !self.ingress.ends_revoked() {
-            return Ok(());
-        }
         let client = AdmittedClient {
             person: admission.visitor.as_ref().map(|visitor| &visitor.actor),
             address: self.client_address(),
@@ -124,13 +120,13 @@ impl AccessLogEntry {
             has_login: admission.has_login,
             is_preflight: admission.is_open_preflight,
         };
-        let ingress = if admission.is_https_visit {
-            self.ingress.settings_for(&client)?;
-            let https = self.ingress.https_for(self.peer.map(|peer| peer.ip()));
-            https.map_or_else(|| self.ingress.clone(), |(https, _)| https)
-        } else {
-            self.ingress.clone()
-        };
+        let mut ingress = self.ingress.current(self.local)?;
+        if admission.is_https_visit {
+            ingress.settings_for(&client)?;
+            if let Some((https, _)) = ingress.https_for(self.peer.map(|peer| peer.ip())) {
+                ingress = https;
+            }
+        }
         let destination = self.destination.lock().clone();
         let readmitted = if let Some(((host, _), label)) = admission.site.as_ref().zip(self.site())
         {

@@ -198,6 +198,7 @@ impl Upstream {
             listen: self.ingress.name,
             site: route.site.clone(),
             is_pooled: true,
+            is_published: route.site.is_some(),
         };
         let mut attempts = self
             .router

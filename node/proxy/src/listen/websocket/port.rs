@@ -42,6 +42,8 @@ struct PortState {
     is_displaced: bool,
     /// An ingress has closed its listener on this port, so the next accept tries to bind the port.
     is_vacated: bool,
+    /// An ingress accepts the WebSockets of nodes, so the proxy needs no listener of its own.
+    is_shared: bool,
     /// Wakes the task in [`WebSocketPort::accept`] when the port is vacated.
     acceptor: Option<Waker>,
 }
@@ -79,6 +81,7 @@ impl WebSocketPort {
                 && state.listener.is_none()
                 && lifecycle.phase() != Phase::Draining
                 && let Err(error) = self.bind_locked(&mut state)
+                && !state.is_shared
             {
                 self.warn_unbound(&error);
             }
@@ -128,7 +131,9 @@ impl WebSocketPort {
     ///
     /// `accepts_nodes` is whether any ingress accepts the WebSockets of nodes. There is no warning in that case.
     pub(crate) fn ingresses_replaced(&self, accepts_nodes: bool) {
-        if std::mem::take(&mut self.state().is_displaced) && !accepts_nodes {
+        let mut state = self.state();
+        state.is_shared = accepts_nodes;
+        if std::mem::take(&mut state.is_displaced) && !accepts_nodes {
             self.warn_unbound(&io::ErrorKind::AddrInUse.into());
         }
     }
@@ -170,7 +175,7 @@ impl fmt::Debug for WebSocketPort {
 }
 
 /// Whether listeners on the two addresses can conflict. The families are not compared, because `[::]` can include IPv4.
-fn may_conflict(a: SocketAddr, b: SocketAddr) -> bool {
+pub(crate) fn may_conflict(a: SocketAddr, b: SocketAddr) -> bool {
     let ip_a = a.ip().to_canonical();
     let ip_b = b.ip().to_canonical();
     a.port() == b.port() && (ip_a == ip_b || ip_a.is_unspecified() || ip_b.is_unspecified())

@@ -12,8 +12,6 @@ use super::list::{Catalog, NamedIngress};
 /// The most entries of `auth.sso` that a summary names.
 const PEOPLE_MAX: usize = 3;
 
-const SUSPENDED: &str = "its ingress needs a restart";
-
 /// What a client must fulfil at one entrance. The default admits every client.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::report) struct Conditions {
@@ -162,7 +160,6 @@ impl Exposure<'_> {
 
 fn describe(closed: Closed, ingress: &NamedIngress<'_>) -> String {
     match closed {
-        Closed::Suspended => SUSPENDED.to_owned(),
         Closed::NoNetwork => "allow_from is empty".to_owned(),
         Closed::NoAddress => "allow_from and deny_from leave no address".to_owned(),
         Closed::NoPeople => "auth.sso is empty".to_owned(),
@@ -181,10 +178,6 @@ fn unprotected(level: AccessLevel, detail: Option<String>) -> SiteAccess {
 
 impl Catalog<'_> {
     pub(super) fn site_access(&self, site: &Site) -> SiteAccess {
-        // It may have no entrance yet.
-        if site.is_suspended() {
-            return unprotected(AccessLevel::Closed, Some(SUSPENDED.to_owned()));
-        }
         let mut exposure = Exposure {
             people: site.sso().map_or(&[], |sso| &sso.people),
             ..Exposure::default()

@@ -2,7 +2,7 @@
 //!
 //! A *dial*, the request for a stream or UDP flow, is authorized once, but the stream can outlive the permission. This
 //! module repeats the checks of the dial: the deny list, trust, grants and this proxy's own allow lists. If one fails,
-//! a flow always ends, and a stream ends only if `proxy.end_revoked` is set.
+//! the stream or flow ends.
 //!
 //! The authorizer of an embedding application is not called again, because a reload does not change it.
 //!
@@ -22,7 +22,7 @@
 
 use std::net::SocketAddr;
 
-use mesh_config::{AgentSelector, AliasRule, Backend};
+use mesh_config::{AgentSelector, AliasRule, Backend, IngressSpec, ListenRange};
 use mesh_link::flow::FlowAddresses;
 use mesh_link::revocation;
 use mesh_proto::actor::Actor;
@@ -143,7 +143,7 @@ impl Router {
         ))
     }
 
-    /// Completes when `proxy.end_revoked` ends the stream of a user, an agent or another proxy.
+    /// Completes when the stream of a user, an agent or another proxy is no longer allowed.
     pub(in crate::router) fn stream_revoked<'a>(
         &'a self,
         request: &'a DialRequest,
@@ -152,31 +152,66 @@ impl Router {
         let meter = stream.meter().clone();
         let direct_peer = stream.direct_peer();
         self.settings.access_changes.first_error(move || {
-            if !self.settings.config().end_revoked || self.is_left_to_peer(request) {
-                return Ok(());
+            match self.check_open(request, direct_peer) {
+                Err(why) if !self.is_kept_for_peer(request) => {
+                    meter.note_cut(revocation::CUT);
+                    revocation::log(&request.principal, Some(request.trace), &why);
+                    Err(())
+                }
+                Ok(()) | Err(_) => Ok(()),
             }
-            self.check_open(request, direct_peer).map_err(|why| {
-                meter.note_cut(revocation::CUT);
-                revocation::log(&request.principal, Some(request.trace), &why);
-            })
         })
     }
 
-    /// Whether this proxy skips the check, because the stream belongs to the client of an ingress at a peer. That peer
-    /// checks it, because only it knows whether the site or port has moved. The check is not skipped if the principal
-    /// has lost the right to dial altogether.
+    /// Whether a stream that a peer has forwarded for the client of an ingress continues, although its dial would now
+    /// be refused.
     ///
-    /// `Ingress` is the principal of a client of an ingress who is anonymous or has logged in by single sign-on, and
-    /// `Token` that of one with a token.
-    fn is_left_to_peer(&self, request: &DialRequest) -> bool {
-        matches!(
-            (&request.entry, &request.principal),
-            (DialEntry::Peer, Principal::Ingress(_) | Principal::Token(_))
-        ) && self
-            .settings
-            .policy()
-            .of(&request.principal, &request.attributes)
-            .may(Permission::Dial)
+    /// The site or port may have moved together with its grant. Only the peer knows that, and it ends the stream
+    /// otherwise. This proxy therefore requires only that the client may still dial something. The ingress may also
+    /// have another address now, which changes the principal of its anonymous clients.
+    fn is_kept_for_peer(&self, request: &DialRequest) -> bool {
+        if !matches!(request.entry, DialEntry::Peer)
+            || self.settings.check_principal(&request.principal).is_err()
+        {
+            return false;
+        }
+        // Without the extension, these are the principals that only an ingress has.
+        let is_published = request.extensions.is_published.unwrap_or(matches!(
+            request.principal,
+            Principal::Ingress(_) | Principal::Token(_)
+        ));
+        let policy = self.settings.policy();
+        let mut principals = self.successors_of(&request.principal);
+        principals.push(request.principal.clone());
+        principals.into_iter().any(|principal| {
+            if is_published {
+                let rights = policy.of(&principal, &request.attributes);
+                return rights.may(Permission::Dial);
+            }
+            let mut request = request.clone();
+            request.principal = principal;
+            self.check_rights(&request).is_ok()
+        })
+    }
+
+    /// Returns the principals of the TCP ingresses that have a port of the ingress `principal`, if this proxy has no
+    /// such ingress itself.
+    fn successors_of(&self, principal: &Principal) -> Vec<Principal> {
+        let Principal::Ingress(name) = principal else {
+            return Vec::new();
+        };
+        let Some(former) = ListenRange::parse_tcp(name) else {
+            return Vec::new();
+        };
+        let config = self.settings.config();
+        let ranges = config.ingresses.iter().map(IngressSpec::range);
+        if ranges.clone().any(|range| range == former) {
+            return Vec::new();
+        }
+        ranges
+            .filter(|range| range.shares_a_port_with(former))
+            .map(|range| Principal::Ingress(range.to_string()))
+            .collect()
     }
 
     /// Completes when this proxy would refuse a flow, or `check_port` fails. `direct` has the addresses of the flow if
@@ -200,10 +235,7 @@ impl Router {
             })
         };
         let why = self.settings.access_changes.first_error(check).await;
-        // The flow ends in any case. The setting only decides whether its end is logged as a revocation.
-        if self.settings.config().end_revoked {
-            revocation::log(&request.principal, Some(request.trace), &why);
-        }
+        revocation::log(&request.principal, Some(request.trace), &why);
     }
 
     /// Checks the deny list, trust and grants as for a new dial, and returns the destination or the text of the
@@ -225,7 +257,7 @@ impl OpenStream {
         }
     }
 
-    /// Reports that `proxy.end_revoked` ends this stream: logs a warning, and notes the cause for the access log.
+    /// Reports that this stream ends because it is no longer allowed: logs a warning, and notes the cause for the access log.
     pub(crate) fn report_revoked(&self, why: &str) {
         if let Some(meter) = self.meter.upgrade() {
             meter.note_cut(revocation::CUT);

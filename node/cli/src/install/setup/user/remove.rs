@@ -28,7 +28,7 @@ pub(super) fn with_revocation(mut error: CliError, user: &NodeName) -> CliError 
     error
 }
 
-/// The revocation comes first, because it ends open connections even without `end_revoked`. A later join file for the name works again.
+/// The revocation comes first, because it ends open connections also at a proxy that has not been upgraded. A later join file for the name works again.
 pub(super) fn remove(
     user: &NodeName,
     host: &Host,

@@ -372,6 +372,7 @@ fn dial_entry(ingress: &Ingress) -> DialEntry {
         listen: ingress.name,
         site: None,
         is_pooled: true,
+        is_published: false,
     }
 }
 

@@ -1,6 +1,6 @@
-//! With `end_revoked`, a connection ends exactly if a new one would be refused for lack of a right.
+//! A connection ends exactly if a new one would be refused for lack of a right.
 
-use anyhow::ensure;
+use anyhow::{Context as _, ensure};
 use bytes::Bytes;
 use certs::Kind;
 use http::Request;
@@ -15,29 +15,14 @@ use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
 use super::ways::{Auth, Connection, Listener, TOKEN, Way, read_head};
-use super::{EchoConnection, Reloading, Removal, Revocation, State, check_removals, logged, port};
+use super::{EchoConnection, Reloading, Revocation, logged, port};
 
 const ENDED: &str = "ended a stream that is no longer allowed";
 
 #[tokio::test]
-async fn each_removal_ends_what_it_refuses() -> Result {
-    check_removals(Removal::ALL, State::Serving, true).await
-}
-
-#[tokio::test]
-async fn removals_end_connections_during_a_drain_and_beside_a_broken_config() -> Result {
-    let removals = [Removal::Token, Removal::Authority, Removal::DenyAtAgent];
-    check_removals(removals, State::BrokenConfig, true).await?;
-    check_removals([Removal::Token], State::Draining, true).await
-}
-
-#[tokio::test]
-async fn the_key_applies_to_earlier_connections_and_to_a_replaced_token() -> Result {
+async fn a_replaced_token_ends_its_connections() -> Result {
     let mut mesh = Mesh::start(|way| way.auth == Auth::Token).await?;
-    mesh.edit("end_revoked = true", "end_revoked = false")?;
     mesh.enter().await?;
-    mesh.edit("end_revoked = false", "end_revoked = true")?;
-    mesh.expect_open().await?;
     mesh.proxy
         .replace_file("tokens", "bob:another-token-of-bob-012345\n")?;
     mesh.expect_ended().await?;
@@ -155,6 +140,53 @@ async fn a_port_keeps_its_connections_when_its_range_changes() -> Result {
 }
 
 #[tokio::test]
+async fn a_connection_lasts_while_listen_includes_its_address() -> Result {
+    let mut mesh = Mesh::start(|_| true).await?;
+    mesh.enter().await?;
+    let quic = format!("[quic]\nlisten = '{}'", mesh.fleet.quic);
+    let (head, mut tables) = {
+        let (head, tables) = mesh.config.split_once(&quic).context("no [quic]")?;
+        (format!("{head}{quic}"), tables.to_owned())
+    };
+    // Other hosts need `auth` or `open`.
+    for way in mesh.fleet.ways.iter().filter(|way| way.auth == Auth::Open) {
+        let listen = format!("listen = '{}'\n", way.address);
+        tables = tables.replace(&listen, &format!("{listen}open = true\n"));
+    }
+    let addresses: Vec<_> = mesh.fleet.ways.iter().map(|way| way.address).collect();
+    let listening_at = |ip: &str| {
+        let mut tables = tables.clone();
+        for address in &addresses {
+            let new = format!("'{ip}:{}'", address.port());
+            tables = tables.replace(&format!("'{address}'"), &new);
+        }
+        format!("{head}{tables}")
+    };
+    let own = addresses[0].ip().to_string();
+    for ip in ["0.0.0.0", &own, "0.0.0.0"] {
+        reload(&mesh.proxy, &listening_at(ip))?;
+        mesh.enter().await?;
+        mesh.expect_open().await?;
+    }
+    reload(&mesh.proxy, &listening_at("127.0.44.3"))?;
+    for address in &addresses {
+        ensure!(TcpStream::connect(address).await.is_err(), "{address}");
+    }
+    mesh.expect_ended().await
+}
+
+#[tokio::test]
+async fn a_tunnel_lasts_while_its_ingress_leads_to_its_agent() -> Result {
+    let mut mesh =
+        Mesh::start(|way| matches!(way.listener, Listener::Connect | Listener::Socks5)).await?;
+    mesh.enter().await?;
+    mesh.edit("agent = 'a1'", "agent = 'a*'")?;
+    mesh.expect_open().await?;
+    mesh.edit("agent = 'a*'", "agent = 'a2'")?;
+    mesh.expect_ended().await
+}
+
+#[tokio::test]
 async fn a_service_may_move_but_its_removal_ends_its_streams() -> Result {
     let mut mesh = Mesh::start(|way| way.listener == Listener::Tcp).await?;
     let (quic, target) = (mesh.fleet.quic, mesh.fleet.target.tcp.addr);
@@ -224,7 +256,7 @@ async fn only_the_revoked_download_of_an_http2_connection_ends() -> Result {
     Ok(())
 }
 
-/// A proxy and its agent, both with `end_revoked`.
+/// A proxy and its agent.
 struct Mesh {
     fleet: Revocation,
     proxy: Reloading,
@@ -239,7 +271,6 @@ impl Mesh {
     async fn start(select: fn(&Way) -> bool) -> Result<Self> {
         use Listener::{Admin, Forward, Udp};
         let mut fleet = Revocation::new(Auth::Open, "0s").await?;
-        fleet.end_revoked = true;
         fleet
             .ways
             .retain(|way| select(way) && !matches!(way.listener, Admin | Forward | Udp));
