@@ -56,7 +56,9 @@ def bundle(role, name, directory, proxy=PROXY, is_due=False):
     file = directory / f"{name}.join"
     clock, days = (["faketime", "-23 hours"], 1) if is_due else ([], 30)
     proxies = [f"--proxy={proxy}"] if proxy else []
-    run(*clock, *LINUX, "certs", "bundle", role, name, f"--days={days}", *proxies, "--dir", CA, "--output", file)
+    # Without --until, a user could not renew.
+    validity = [f"--days={days}", *(["--until=2999-01-01"] if role == "user" else [])]
+    run(*clock, *LINUX, "certs", "bundle", role, name, *validity, *proxies, "--dir", CA, "--output", file)
     return file
 
 

@@ -87,6 +87,79 @@ fn certificates_are_created_signed_and_shown() -> Result {
     Ok(())
 }
 
+#[test]
+fn the_days_of_a_user_are_also_the_hard_expiry() -> Result {
+    let dir = tempfile::tempdir()?;
+    let certs = |line: &str| {
+        let args = Vec::from_iter(["certs"].into_iter().chain(line.split(' ')));
+        anyhow::Ok(exits(dir.path(), &args, 0)?.0)
+    };
+    let shown = |file: &str| {
+        let list: Value = serde_json::from_str(&certs(&format!("show --json {file}"))?)?;
+        anyhow::Ok(list[0].clone())
+    };
+    certs("init --cluster example.com")?;
+    certs("csr user signed --cluster example.com --dir .")?;
+    for (line, file) in [
+        ("issue user issued", "certs/issued.pem"),
+        ("sign signed.csr", "certs/signed.pem"),
+        (
+            "bundle user guest --proxy p --output guest.join",
+            "guest.join",
+        ),
+    ] {
+        certs(&format!("{line} --days 2"))?;
+        let leaf = shown(file)?;
+        assert_eq!(leaf["final_end"], leaf["not_after"], "{line}");
+    }
+    for (line, file, hard_expiry) in [
+        (
+            "issue user longer --days 2 --until 2999-01-01",
+            "certs/longer.pem",
+            Some("2999-01-01T23:59:59Z"),
+        ),
+        ("issue user staff", "certs/staff.pem", None),
+        ("issue agent a1 --days 2", "certs/a1.pem", None),
+        ("issue proxy p1 --days 2", "certs/p1.pem", None),
+        (
+            "bundle enrol web --days 2 --proxy p --output web.join",
+            "web.join",
+            None,
+        ),
+    ] {
+        certs(line)?;
+        assert_eq!(shown(file)?["final_end"].as_str(), hard_expiry, "{line}");
+    }
+    Ok(())
+}
+
+#[test]
+fn init_writes_the_lifetimes_of_a_new_cluster_unless_there_are_some() -> Result {
+    let dir = tempfile::tempdir()?;
+    let own = dir.path().join("own");
+    std::fs::create_dir(&own)?;
+    std::fs::write(
+        own.join("lifetimes.toml"),
+        "agent_days = 7\nuser_days = 8\nproxy_days = 9\n",
+    )?;
+    for (ca, expected) in [
+        (
+            "new",
+            "400 days for agents, 90 for users and 90 for proxies",
+        ),
+        ("own", "7 days for agents, 8 for users and 9 for proxies"),
+    ] {
+        exits(
+            dir.path(),
+            &["certs", "init", "--cluster", CLUSTER, "--dir", ca],
+            0,
+        )?;
+        let (shown, _) = exits(dir.path(), &["certs", "lifetimes", "--dir", ca], 0)?;
+        ensure!(shown.contains(expected), "{shown}");
+    }
+    Ok(())
+}
+
 /// No command overwrites an existing file.
 #[test]
 fn nothing_is_overwritten() -> Result {

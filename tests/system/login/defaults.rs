@@ -50,7 +50,7 @@ fn certs_commands_find_the_ca_of_the_signer() -> Result {
         "spiffe://signer.test/user/bob",
         "wrote ./a1.key",
         "wrote ./a2.pem",
-        "files: ca.key ca.pem end",
+        "files: ca.key ca.pem lifetimes.toml end",
         "may not read the CA of this host's signer in /var/lib/mesh-signer",
         "warning: this host already has a CA",
         "note: using the CA of other.test in certs; for that of this host's signer, add --dir",

@@ -22,6 +22,10 @@ fn a_guest_cannot_renew_beyond_the_final_end() -> Result {
     cluster.run(&renew, 1, "final end")?;
     assert_eq!(cluster.field("guest.pem", "not_after")?, end);
 
+    cluster.must("certs issue user visitor --dir . --days 1")?;
+    let renew = format!("certs renew visitor.pem --proxy {}", cluster.quic);
+    cluster.run(&renew, 1, "final end")?;
+
     cluster.must("certs csr agent a1 --cluster example.com --dir .")?;
     cluster.must(&format!("certs sign a1.csr --dir . --until {end}"))?;
     assert_eq!(cluster.field("a1.pem", "final_end")?, end);

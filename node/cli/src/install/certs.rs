@@ -41,7 +41,7 @@ pub struct CertsArgs {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Create the certificate authority (CA) of a cluster: writes ca.pem and ca.key.
+    /// Create the certificate authority (CA) of a cluster: writes ca.pem, ca.key and lifetimes.toml.
     Init(InitArgs),
     /// Create a key and issue its certificate: writes NAME.pem and NAME.key.
     Issue(IssueArgs),
@@ -120,9 +120,10 @@ impl LeafArgs {
         dir: Option<&Path>,
     ) -> Result<(FoundAuthority, Issued), CliError> {
         self.groups.check_holder(Some(kind))?;
-        let terms = self.groups.add_to(self.lifetime.terms()?)?;
+        let mut terms = self.groups.add_to(self.lifetime.terms()?)?;
         let found = authority_dir::load_to_issue(dir)?;
-        let mut request = Request::new(kind, name, self.lifetime.validity(kind, &found.dir)?);
+        let validity = self.lifetime.validity(kind, &found.dir, &mut terms)?;
+        let mut request = Request::new(kind, name, validity);
         request.dns = self.names.dns;
         request.ips = self.names.ips;
         request.key = self.key.into();
@@ -151,9 +152,11 @@ impl LeafArgs {
                 "the prefix \"{prefix}\" leaves no room for the random part of the names: use at most {PREFIX_BYTES_MAX} characters"
             )));
         }
-        let terms = self.lifetime.terms()?;
+        let mut terms = self.lifetime.terms()?;
         let found = authority_dir::load_to_issue(dir)?;
-        let validity = self.lifetime.validity(Kind::Agent, &found.dir)?;
+        let validity = self
+            .lifetime
+            .validity(Kind::Agent, &found.dir, &mut terms)?;
         let issued = found
             .authority
             .issue_enrolment(prefix, &validity, self.key.into(), &terms)
@@ -270,11 +273,13 @@ fn init(args: &InitArgs) -> Result<String, CliError> {
     let authority = Authority::create_with(cluster, &validity(args.days)?, args.key.into())
         .map_err(authority_error)?;
     let [cert, key] = authority.save(&args.dir).map_err(failed)?;
+    let lifetimes = lifetimes::init(&args.dir)?;
     authority_dir::warn_of_second(&args.dir);
     let dir = shell_word(&args.dir);
     Ok(format!(
         "wrote {cert} (authority of {cluster}, valid until {until})\n\
          wrote {key} (its private key)\n\
+         {lifetimes}\n\
          next: {program} certs bundle proxy proxy-1 --dir {dir} --output proxy-1.join\n\
          Every node gets a copy of {AUTHORITY_CERT_FILE}; no node gets {AUTHORITY_KEY_FILE}: its holder controls the \
          cluster. Keep it offline, with a backup.\n",
@@ -340,12 +345,14 @@ fn csr(args: &CsrArgs) -> Result<String, CliError> {
 }
 
 fn sign(args: &SignArgs) -> Result<String, CliError> {
-    let terms = args.groups.add_to(args.lifetime.terms()?)?;
+    let mut terms = args.groups.add_to(args.lifetime.terms()?)?;
     let found = authority_dir::load_to_issue(args.dir.as_deref())?;
     let request = certs::read_pem(&args.file).map_err(failed)?;
     let invalid = |error: AuthorityError| failed(format!("{}: {error}", args.file.display()));
     let requested = Csr::identity_in(&request).map_err(|error| invalid(error.into()))?;
-    let validity = args.lifetime.validity(requested.kind, &found.dir)?;
+    let validity = args
+        .lifetime
+        .validity(requested.kind, &found.dir, &mut terms)?;
     let signed = found
         .authority
         .sign_with(&request, &validity, &terms)

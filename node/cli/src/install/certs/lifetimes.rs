@@ -1,12 +1,13 @@
 //! `mesh certs lifetimes`: shows or writes `lifetimes.toml` beside the CA.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use certs::atomic::{self, Durability, FileAccess};
 use certs::{DAYS_MAX, LEAF_DAYS};
 use clap::Args;
 use clap::builder::RangedI64ValueParser;
 use mesh_config::Lifetimes;
+use mesh_config::setup_layout::may_exist;
 
 use super::{authority_dir, serve};
 use crate::terminal::error::{CliError, failed, usage};
@@ -53,17 +54,38 @@ pub(super) fn run(args: &LifetimesArgs) -> Result<String, CliError> {
         user: args.user_days.unwrap_or(current.user),
         proxy: args.proxy_days.unwrap_or(current.proxy),
     };
-    // Root writes it, and the signer's account reads it.
-    atomic::write(
-        &path,
-        new.to_text().as_bytes(),
-        FileAccess::Mode(0o644),
-        Durability::Full,
-    )
-    .map_err(|error| failed(format!("cannot write {shown}: {error}")))?;
+    write(&path, new).map_err(|error| failed(format!("cannot write {shown}: {error}")))?;
     Ok(format!(
         "wrote {shown}: {new}\n\
          A signer with this directory uses it at once, unless it runs with --days. Each certificate gets the lifetime at \
          its next renewal, but a longer one keeps its length.\n"
     ))
+}
+
+/// Writes the lifetimes of a new cluster beside its CA, unless the operator has put some there. Returns a line of output.
+pub(super) fn init(dir: &Path) -> Result<String, CliError> {
+    let path = Lifetimes::path(dir);
+    let shown = path.display();
+    if may_exist(&path) {
+        return Ok(format!("kept {shown}"));
+    }
+    let lifetimes = Lifetimes::OF_NEW_CLUSTER;
+    write(&path, lifetimes).map_err(|error| {
+        failed(format!(
+            "wrote the CA, but cannot write {shown}: {error}; create it with `mesh certs lifetimes --agent-days {}`",
+            lifetimes.agent
+        ))
+    })?;
+    Ok(format!("wrote {shown} ({lifetimes})"))
+}
+
+fn write(path: &Path, lifetimes: Lifetimes) -> std::io::Result<()> {
+    // Root writes it, and the signer's account reads it.
+    let access = FileAccess::Mode(0o644);
+    atomic::write(
+        path,
+        lifetimes.to_text().as_bytes(),
+        access,
+        Durability::Full,
+    )
 }

@@ -188,7 +188,7 @@ fn wrong_usage() {
         .map(|entry| entry.unwrap().file_name())
         .collect();
     left.sort();
-    assert_eq!(left, ["ca.key", "ca.pem"]);
+    assert_eq!(left, ["ca.key", "ca.pem", "lifetimes.toml"]);
 }
 
 #[test]

@@ -13,7 +13,8 @@ use crate::terminal::error::CliError;
 #[derive(Debug, Args)]
 pub(super) struct ValidityArgs {
     /// The validity of the certificate, in days; it never exceeds that of the authority. A lifetimes.toml
-    /// beside the CA replaces the default for each kind. [default: 90]
+    /// beside the CA replaces the default for each kind. For a user, --days is also the hard expiry, unless --until
+    /// is given. [default: 90]
     #[arg(long)]
     days: Option<u32>,
     /// A hard expiry: the certificate cannot be renewed beyond this date, and its open streams end then.
@@ -23,14 +24,23 @@ pub(super) struct ValidityArgs {
 }
 
 impl ValidityArgs {
-    pub(super) fn validity(&self, kind: Kind, authority_dir: &Path) -> Result<Validity, CliError> {
-        validity(match self.days {
-            Some(days) => days,
-            None => Lifetimes::read(authority_dir)
-                .map_err(usage)?
-                .unwrap_or_default()
-                .days(kind),
-        })
+    /// Returns the validity of a certificate of this kind. For a user with `--days`, its end also becomes the hard expiry
+    /// in `terms`, unless they have one: the signer would otherwise renew a guest for ever.
+    pub(super) fn validity(
+        &self,
+        kind: Kind,
+        authority_dir: &Path,
+        terms: &mut Terms,
+    ) -> Result<Validity, CliError> {
+        let Some(days) = self.days else {
+            let lifetimes = Lifetimes::read(authority_dir).map_err(usage)?;
+            return validity(lifetimes.unwrap_or_default().days(kind));
+        };
+        let validity = validity(days)?;
+        if kind == Kind::User {
+            terms.until.get_or_insert(validity.not_after());
+        }
+        Ok(validity)
     }
 
     /// Checks both options. It reads no file.
