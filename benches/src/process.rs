@@ -31,6 +31,8 @@ impl Process {
         let file = File::create(&log)?;
         let child = command
             .current_dir(dir)
+            // A node must not find the state of an earlier run in the account's home.
+            .env("STATE_DIRECTORY", format!("{name}.default-state"))
             .stdin(Stdio::null())
             .stdout(file.try_clone()?)
             .stderr(file)

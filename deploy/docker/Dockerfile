@@ -16,6 +16,8 @@ FROM scratch
 COPY --from=build /out /
 USER 65532:65532
 WORKDIR /var/lib/mesh
+# The default state directory. Mount a volume there.
+ENV STATE_DIRECTORY=/var/lib/mesh
 # Agents and other proxies by QUIC, over UDP or WebSocket; health and metrics.
 EXPOSE 7443/udp 7443/tcp 7481/tcp
 ENTRYPOINT ["/usr/bin/mesh"]

@@ -44,6 +44,8 @@ class Person:
         home = WORK / "home" / name
         home.mkdir(parents=True)
         self.env = {"HOME": str(home), "PATH": f"{WORK}/bin:{os.environ['PATH']}", **variables}
+        # Nodes of the same name in different tests must not share their state.
+        self.env.setdefault("STATE_DIRECTORY", "/dev/null/state")
 
     def attempt(self, script, stdin=""):
         return subprocess.run(

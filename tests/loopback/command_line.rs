@@ -6,6 +6,7 @@
 //! | `bundle` | `mesh debug bundle` |
 //! | `completions` | `mesh completions`, in bash |
 //! | `config` | `mesh config`, `--set`, environment variables |
+//! | `default_state` | the state directory of a node whose config names none |
 //! | `doctor` | `mesh doctor` |
 //! | `files` | files that are too large, cut off, or pipes |
 //! | `joining` | `mesh certs bundle`, `--join`, `mesh config init` |
@@ -27,6 +28,7 @@ mod bundle;
 mod certs;
 mod completions;
 mod config;
+mod default_state;
 mod doctor;
 mod files;
 mod health;

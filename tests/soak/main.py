@@ -127,6 +127,9 @@ def main():
         del os.environ[name]
     # Hides the account's logins.
     os.environ["XDG_CONFIG_HOME"] = f"{options.directory}/config"
+    # The nodes keep their default state directories there, and not in the account's home.
+    os.environ["XDG_STATE_HOME"] = f"{options.directory}/state-home"
+    os.environ.pop("STATE_DIRECTORY", None)
     # A build beside the run must not change its binary.
     current = shutil.copy(options.current, f"{options.directory}/mesh")
 

@@ -1,6 +1,7 @@
 //! `mesh certs serve` and `mesh certs renew`, and the files and reloads of real nodes that renew their certificates.
 
 mod company;
+mod default_state;
 mod enrolment;
 mod files;
 mod lifetimes;

@@ -37,7 +37,7 @@ cp tests/windows/wine.sh "$work/bin"
 # The variables of the account, such as those of logins and of an HTTP proxy, must not reach the programs. This shell
 # remains as the first process, which reaps the orphans of Wine.
 env -i PATH="$work/bin:$PATH" HOME="$work/home" TMPDIR="$work/tmp" XDG_RUNTIME_DIR=/run/user/0 LC_ALL=C.UTF-8 \
-    PYTHONPATH="$PYTHONPATH" \
+    PYTHONPATH="$PYTHONPATH" STATE_DIRECTORY=/dev/null/state \
     WINEPREFIX="$work/prefix" WINEDEBUG="${WINEDEBUG:--all}" WINEDLLOVERRIDES='mscoree,mshtml,winemenubuilder.exe=' \
     MESH_TEST_WORK="$work" MESH_TEST_WINE_ROOT="$MESH_TEST_WINE_ROOT" MESH_WINDOWS_BINARY="$MESH_WINDOWS_BINARY" "$@"
 exit

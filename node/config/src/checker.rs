@@ -46,6 +46,10 @@ pub(super) struct Checker<'a> {
     pub(super) accepts_expired: bool,
     /// Whether its validity may begin later.
     pub(super) accepts_future: bool,
+    /// Whether a node without `state_dir` gets a default one.
+    pub(super) has_default_state: bool,
+    /// The file of `--config`.
+    pub(super) main_file: Option<PathBuf>,
     pub(super) loaded: LoadedFiles,
     pub(super) named: NamedFiles,
     /// The sets that other keys can name.
@@ -77,6 +81,8 @@ impl<'a> Checker<'a> {
             replaced: ReplacedCertificates::default(),
             accepts_expired: false,
             accepts_future: false,
+            has_default_state: false,
+            main_file: None,
             loaded: LoadedFiles::default(),
             named: NamedFiles::default(),
             sets: Arc::default(),

@@ -30,6 +30,7 @@
 //! | [`snapshot`], `sharing` | what a source sends to its followers; how a load collects it or includes it |
 //! | [`join`] | the file that `mesh certs bundle` writes |
 //! | `lifetimes` | the file beside a CA with the lifetimes of its certificates |
+//! | `default_state` | the state directory of a node whose config names none |
 //! | [`setup_layout`] | where `mesh setup` keeps the CA and the join files |
 //! | [`store_url`], [`jws`], `quic_limits` | the URL of a store; the keys of an identity provider; `[quic]` as limits |
 //! | [`compat`] | the released forms of settings |
@@ -59,6 +60,7 @@ mod checker;
 pub mod compat;
 mod cores;
 mod declare;
+mod default_state;
 mod deny_list;
 mod digests;
 mod environment;
@@ -113,6 +115,7 @@ pub use access::{AccessRules, AccessSummary, Closed, Coverage, Credential, Entra
 pub use auth_files::AuthFiles;
 pub use checker::LINES_FILE_BYTES_MAX;
 pub use cores::DefaultShards;
+pub use default_state::DefaultStateDir;
 pub use deny_list::InvalidDenyEntry;
 pub use deny_list::{DenyEntry, DenyList};
 pub use errors::{ConfigError, ConfigErrors, Place, Warning, WarningKind, truncated};
@@ -128,7 +131,7 @@ pub use lifetimes::{Lifetimes, LifetimesFile};
 pub use load::Sources;
 pub use load::{
     PartialCheck, Resolved, check_without_files, load_expired, load_from, load_future_agent,
-    resolve,
+    resolve, resolve_with_default_state,
 };
 pub use loaded::{Loaded, load};
 pub use model::*;

@@ -110,7 +110,14 @@ pub fn resolve(sources: &Sources) -> Result<Resolved, ConfigErrors> {
     load_at(sources, unix_time())
 }
 
-/// As [`resolve`], for the binary, whose defaults follow the cores and the memory limit. It reads the config files of
+/// As [`resolve`], but a node without `state_dir` gets its [default one](crate::DefaultStateDir).
+pub fn resolve_with_default_state(sources: &Sources) -> Result<Resolved, ConfigErrors> {
+    load_layers(sources, &ConfigFiles::Disk, unix_time(), |check| {
+        check.has_default_state = true;
+    })
+}
+
+/// As [`resolve_with_default_state`], for the binary, whose defaults follow the cores and the memory limit. It reads the config files of
 /// `files`, for a node that has renewed the certificates in `replaced`.
 pub fn load_from(
     sources: &Sources,
@@ -124,6 +131,7 @@ pub fn load_from(
 }
 
 fn follow_host(check: &mut Checker<'_>) {
+    check.has_default_state = true;
     check.proxy_shards = || DefaultShards::of_host().count;
     check.memory_limit_bytes = mesh_io::memory::limit_bytes();
 }
@@ -144,6 +152,7 @@ pub fn load_expired(sources: &Sources) -> Option<Settings> {
     let now = unix_time();
     let loaded = load_layers(sources, &ConfigFiles::Disk, now, |check| {
         check.accepts_expired = true;
+        check.has_default_state = true;
     });
     Some(loaded.ok()?.settings).filter(|settings| now > settings.credentials().not_after())
 }
@@ -158,7 +167,9 @@ pub struct PartialCheck {
 
 /// Checks a config on a host that lacks keys, or other files that it names. Skips the rules that need those files.
 pub fn check_without_files(sources: &Sources) -> Result<PartialCheck, ConfigErrors> {
-    let checked = check_layers(sources, &ConfigFiles::OtherHost, unix_time(), |_| {});
+    let checked = check_layers(sources, &ConfigFiles::OtherHost, unix_time(), |check| {
+        check.has_default_state = true;
+    });
     let mut report = checked.report;
     if !report.errors.is_empty() || (checked.spec.is_none() && report.unchecked.is_empty()) {
         return Err(report.into_errors().and(checked.misspelt));
@@ -285,6 +296,7 @@ fn check_layers(
         check.warn(&key, &warning);
     }
     check.files = files.clone();
+    check.main_file.clone_from(&sources.file);
     prepare(&mut check);
     check.begin_sharing(copy);
     let mut spec = sections::read(&mut check);

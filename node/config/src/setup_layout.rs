@@ -1,7 +1,7 @@
 //! Where `mesh setup` keeps the CA and the join files. No key of the config names these places.
 
 use std::io::ErrorKind::{NotADirectory, NotFound};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use certs::{AUTHORITY_KEY_FILE, Identity, Kind};
 use mesh_io::message::shell_word;
@@ -12,6 +12,9 @@ use super::last_read::access;
 /// The directory of the CA, and the parent of the nodes' state directories, on a host with the package.
 pub const SIGNER_DIR: &str = "/var/lib/mesh-signer";
 pub const STATE_ROOT: &str = "/var/lib/mesh";
+
+/// The directory of the nodes' configs, on a host with the package.
+pub const CONFIG_DIR: &str = "/etc/mesh";
 
 /// The parent of the nodes' runtime directories, on a host with the package.
 pub const RUNTIME_ROOT: &str = "/run/mesh";
@@ -34,12 +37,18 @@ pub fn may_exist(path: &Path) -> bool {
 }
 
 /// Whether a node has this directory for its state: under a packaged unit, with `--dir`, or as a service of Windows.
-pub fn is_state_dir(directory: &Path, node: &NodeName) -> bool {
+pub(super) fn is_state_dir(directory: &Path, node: &NodeName) -> bool {
     let (state, name) = (Path::new(STATE_SUBDIR), Path::new(node.as_str()));
     directory.parent() == Some(Path::new(STATE_ROOT))
         || directory == Path::new(SIGNER_DIR)
         || directory.ends_with(state.join(name))
         || directory.ends_with(name.join(state))
+}
+
+/// Returns the state directory of the packaged unit that reads this config, whose path is absolute.
+pub(super) fn packaged_state_dir(config: &Path) -> Option<PathBuf> {
+    let unit = config.file_stem()?;
+    (config.parent()? == Path::new(CONFIG_DIR)).then(|| Path::new(STATE_ROOT).join(unit))
 }
 
 /// Returns the command `mesh setup renew`, if it would renew this join file. Blocks.
@@ -66,6 +75,18 @@ pub(super) fn renew_command(join: &Path, identity: &Identity) -> Option<String> 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_configs_of_the_packaged_unit_have_its_state_directory() {
+        for (config, expected) in [
+            ("/etc/mesh/edge.toml", Some("/var/lib/mesh/edge")),
+            ("/etc/mesh/shared/edge.toml", None),
+            ("/home/alice/edge.toml", None),
+        ] {
+            let expected = expected.map(PathBuf::from);
+            assert_eq!(packaged_state_dir(Path::new(config)), expected, "{config}");
+        }
+    }
 
     #[test]
     fn only_the_places_of_setup_are_state_directories() {

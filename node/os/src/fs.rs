@@ -257,6 +257,13 @@ pub fn is_own(metadata: &Metadata) -> bool {
     system::is_own(metadata)
 }
 
+/// Returns whether a path, which need not exist, is in memory or on an overlay, such as the layer of a container. Only
+/// Linux reports that.
+#[must_use]
+pub fn is_volatile(path: &Path) -> bool {
+    system::is_volatile(path)
+}
+
 /// Returns whether this process runs under `sudo`, and the file belongs to the user who started that.
 #[must_use]
 pub fn belongs_to_sudo_caller(metadata: &Metadata) -> bool {

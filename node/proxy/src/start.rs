@@ -168,8 +168,9 @@ impl Proxy {
         let mut rng = parts.random.generator();
         let mut state_dir = match &config.state_dir {
             Some(path) => Some(StateDir::open(path, &mut rng)?),
-            None => None,
+            None => epoch::open_default(&config, &mut rng),
         };
+        let state_path = state_dir.as_ref().map(|dir| dir.path().to_owned());
         let stored = state_dir.as_ref().and_then(StateDir::last_epoch);
         let epoch = mesh_proto::epoch::at_start(stored, parts.clock.unix_seconds());
         let state_problem = Arc::new(Live::new(None));
@@ -200,15 +201,14 @@ impl Proxy {
         let connections = AgentConnections::new(env.metrics.clone(), env.node_metrics.clone());
         let absent = AbsentAgents::new(config.expected_agents.clone(), env.clock.clone());
         let directory = Arc::new(AgentDirectory::new(connections, epoch, absent));
-        let agents_file = config
-            .state_dir
+        let agents_file = state_path
             .as_ref()
             .map(|dir| AgentsFile::open(dir, settings.name.clone(), directory.clone()));
         let seed = u64::from_be_bytes(env.random.bytes());
         let membership = Arc::new(SharedMembership::new(profile(&config, epoch), seed)?);
         let connected_peers = env.metrics.mesh.connected_peers.clone();
         let links = Arc::new(PeerLinks::new(settings.name.clone(), connected_peers));
-        let history = Arc::new(History::open(config.state_dir.as_deref()));
+        let history = Arc::new(History::open(state_path.as_deref()));
         let snapshots = Snapshots::new(
             saved,
             env.clone(),
@@ -362,7 +362,7 @@ impl Proxy {
         proxy
             .connections
             .spawn(websocket.run(acceptor, from_ingress, parts.shards.clone()));
-        proxy.spawn_monitors(links.clone(), isolation);
+        proxy.spawn_monitors(links.clone(), isolation, state_path);
         proxy.spawn_agent_records();
         proxy.spawn_snapshots(links.clone());
         proxy.spawn_tunnels(&parts.shards)?;

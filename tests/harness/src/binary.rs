@@ -66,13 +66,18 @@ fn build() -> Result<PathBuf> {
 /// The value of `XDG_CONFIG_HOME` that hides the logins of the person who runs the tests. Nothing can be created there.
 pub const NO_CONFIG_HOME: &str = "/dev/null/config";
 
-/// Returns the command `mesh`, without logins.
+/// The value of `STATE_DIRECTORY` with which nodes of the same name share no state, and write nothing to the home of the
+/// person who runs the tests. Nothing can be created there. `tests/tools/runner` sets it too.
+pub const NO_STATE_DIRECTORY: &str = "/dev/null/state";
+
+/// Returns the command `mesh`, without logins and without a default state directory that it can write.
 ///
 /// # Errors
 /// As [`path`].
 pub fn program() -> Result<Command> {
     let mut command = Command::new(path()?);
     command.env("XDG_CONFIG_HOME", NO_CONFIG_HOME);
+    command.env("STATE_DIRECTORY", NO_STATE_DIRECTORY);
     crate::wall_clock::apply(&mut command);
     Ok(command)
 }

@@ -114,7 +114,7 @@ fn variables_alone_start_an_agent() -> Result {
         start.envs(variables);
         let mut agent = Process::spawn(start)?;
         agent.wait_for_log("connected to a proxy")?;
-        ensure!(agent.log().contains("a restart loses renewed certificates"));
+        ensure!(!agent.log().contains("a restart loses renewed certificates"));
 
         let mut show = binary::command(fleet.dir(), &["config", "show", "--state-dir", "state"])?;
         let (shown, warnings) = checked(&show.envs(variables).output()?, 0)?;

@@ -26,6 +26,7 @@ fn start(fleet: &Fleet, args: &str, https_proxy: &str) -> Result<Process> {
     command.args(args.split(' ')).current_dir(fleet.dir());
     command.env_clear().env("HTTPS_PROXY", https_proxy);
     command.env("XDG_CONFIG_HOME", binary::NO_CONFIG_HOME);
+    command.env("STATE_DIRECTORY", binary::NO_STATE_DIRECTORY);
     Process::spawn(command)
 }
 

@@ -31,8 +31,7 @@ fn installed_nodes_restart_after_two_expiries() -> Result {
     let manual = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/start/install.md");
     let manual = fs::read_to_string(manual)?;
     let (_, section) = manual.split_once("### The signer").context("no section")?;
-    let mut blocks = section.split("```\n").skip(1).step_by(2);
-    let (signer, node) = blocks.next().zip(blocks.next()).context("no commands")?;
+    let signer = section.split("```\n").nth(1).context("no commands")?;
 
     let checkout = checkout()?;
     let machine = Machine::boot(checkout.path())?;
@@ -54,10 +53,11 @@ fn installed_nodes_restart_after_two_expiries() -> Result {
         run(&format!(
             "mesh certs bundle {arguments} --dir certs --days 30 --output {name}.join"
         ))?;
-        run(&node.replace("a1", name))?;
-        let mut config = format!("join = \"/var/lib/mesh/{name}/{name}.join\"\n");
+        // The unit cannot write there, and the config names no state directory.
+        run(&format!("install -m 640 -g mesh {name}.join /etc/mesh"))?;
+        let mut config = format!("join = \"{name}.join\"\n");
         if name == "proxy-1" {
-            config += "[proxy]\nstate_dir = \"/var/lib/mesh/proxy-1\"\ndrain_notice = \"0s\"\n\
+            config += "[proxy]\ndrain_notice = \"0s\"\n\
                        [admin]\nlisten = \"unix:/run/mesh/proxy-1/admin.sock\"\n";
         }
         fs::write(checkout.path().join("node.toml"), config)?;
@@ -67,6 +67,7 @@ fn installed_nodes_restart_after_two_expiries() -> Result {
         run(&format!("systemctl enable --now mesh@{name}"))?;
     }
     run(signer)?;
+    run("mesh certs lifetimes --dir /var/lib/mesh-signer --agent-days 30 --proxy-days 30")?;
     let status = "mesh status --admin unix:/run/mesh/proxy-1/admin.sock";
     let connected = format!("{status} | grep 'agents 2 ' && {status} --check");
     machine.until(&connected)?;
@@ -75,13 +76,13 @@ fn installed_nodes_restart_after_two_expiries() -> Result {
     for (renewal, restart) in [(21, 31), (42, 52)] {
         for (_, name) in NODES {
             run(&format!(
-                "cp /var/lib/mesh/{name}/{name}.join previous-{name}"
+                "find /var/lib/mesh/{name} -name 'renewed-*' -exec cat {{}} + >previous-{name}"
             ))?;
         }
         set_day(&machine, renewal)?;
         for (_, name) in NODES {
             let saved = machine.until(&format!(
-                "! cmp previous-{name} /var/lib/mesh/{name}/{name}.join"
+                "test -s /var/lib/mesh/{name}/renewed-* && ! cmp previous-{name} /var/lib/mesh/{name}/renewed-*"
             ));
             saved.with_context(|| {
                 machine
@@ -93,6 +94,11 @@ fn installed_nodes_restart_after_two_expiries() -> Result {
         set_day(&machine, restart)?;
         run("systemctl start mesh@proxy-1\nsystemctl start mesh-signer mesh@a1")?;
         machine.until(&connected)?;
+        // A shell has no STATE_DIRECTORY.
+        run(&format!(
+            "env LD_PRELOAD='/usr/$LIB/faketime/libfaketimeMT.so.1' FAKETIME=+{restart}d FAKETIME_DONT_FAKE_MONOTONIC=1 \
+             mesh config check --config /etc/mesh/a1.toml"
+        ))?;
     }
     Ok(())
 }

@@ -42,10 +42,13 @@ async fn the_published_chart_names_an_image_that_runs() -> Result {
         skopeo copy --quiet --src-tls-verify=false docker://$image dir:image
         mkdir root
         tar -xf image/$(jq -r '.layers[0].digest[7:]' image/manifest.json) -C root
-        skopeo inspect --config dir:image | jq -c '.config | [.User, .Entrypoint]'"
+        skopeo inspect --config dir:image | jq -c '.config | [.User, .Entrypoint, (.Env | any(. == \"STATE_DIRECTORY=/var/lib/mesh\"))]'"
     );
     let shown = run(command("bash")?.args(["-ec", &script]).current_dir(&dir))?.must()?;
-    assert_eq!(shown.text().trim(), r#"["65532:65532",["/usr/bin/mesh"]]"#);
+    assert_eq!(
+        shown.text().trim(),
+        r#"["65532:65532",["/usr/bin/mesh"],true]"#
+    );
     let root = dir.path().join("root");
     assert_eq!(root.join("var/lib/mesh").metadata()?.uid(), USER);
     let packaged = fs::read(dist::unpack_archive()?.path().join("mesh"))?;
@@ -60,7 +63,7 @@ async fn the_published_chart_names_an_image_that_runs() -> Result {
     let mut relay = Relay::start().await?;
     relay
         .variables
-        .insert("MESH__AGENT__STATE_DIR".into(), "/var/lib/mesh".into());
+        .insert("STATE_DIRECTORY".into(), "/var/lib/mesh".into());
     let _agent = Process::spawn(contained(&root, &relay.variables, &args[..1])?)?;
     relay.proxy.wait_for_log("agent connected")?;
     echoes(relay.port, b"with variables alone").await

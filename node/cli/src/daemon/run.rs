@@ -107,6 +107,9 @@ fn serve(
     for warning in &loaded.warnings {
         tracing::warn!(target: LOG_TARGET, "{warning}");
     }
+    if let Some(default) = &loaded.settings.renewal().default_state {
+        tracing::info!(target: LOG_TARGET, path = %default.path.display(), "using the default state directory");
+    }
     let shards = loaded.settings.quic().shards;
     let threads = Threads::start(shards).map_err(|error| {
         CliError::Failed(format!(

@@ -53,7 +53,7 @@ pub(crate) fn findings(
         || !sources.set.is_empty()
         || sets_keys(&sources.env);
     let config = is_named.then(|| {
-        let mut resolved = mesh_config::resolve(sources)?;
+        let mut resolved = mesh_config::resolve_with_default_state(sources)?;
         resolved.warnings.retain(is_shown);
         Ok(resolved.into_loaded())
     });

@@ -28,8 +28,8 @@ pub struct SourceArgs {
     /// agent.proxies.
     #[arg(long, value_name = "FILE")]
     join: Option<PathBuf>,
-    /// A directory in which an agent saves its identity: after an enrolment, or if its files are read-only. The same
-    /// as the key agent.state_dir.
+    /// The state directory of an agent, in place of the default one. An agent that enrols needs it to keep its identity.
+    /// The same as the key agent.state_dir.
     #[arg(long, value_name = "DIR")]
     state_dir: Option<PathBuf>,
     /// Override a key of the configuration, as in `--set quic.listen=127.0.0.1:7443`.

@@ -76,7 +76,7 @@ pub(crate) struct ShareArgs {
 /// # Errors
 /// [`CliError::Usage`] for an invalid join file; [`CliError::Failed`] if its agent is already connected.
 pub(crate) fn run(args: &ShareArgs) -> Result<(), CliError> {
-    let loaded = mesh_config::resolve(&sources(args))
+    let loaded = mesh_config::resolve_with_default_state(&sources(args))
         .map_err(|errors| CliError::Usage(errors.to_string()))?;
     let RoleSpec::Agent(config) = loaded.settings.0.into_role() else {
         return Err(CliError::Usage("--join: use the file of an agent".into()));

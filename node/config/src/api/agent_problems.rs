@@ -29,7 +29,7 @@ pub fn remedy(kind: AgentProblem) -> &'static str {
             "find the reason in the logs of the agent and the signer, or replace the certificate by hand"
         }
         AgentProblem::RenewalUnsaved => {
-            "free space on the agent's disk, or set a writable agent.state_dir or kubernetes.secret; its log has the error"
+            "free space on the agent's disk, or set a writable, persistent agent.state_dir or kubernetes.secret; its log has the error"
         }
         AgentProblem::SignerUnreachable => {
             "check that the agent's tls.renew names the signer; if the signer was down, wait for the agent's next attempt"

@@ -69,10 +69,11 @@ settings! {
         ///
         /// The connection to the target stays open meanwhile, with its locks. A user's `--resume` can only shorten the time.
         resume_timeout: Duration = seconds(600) => duration(Duration::ZERO..=TIMEOUT_MAX).live(),
-        /// A directory in which the agent saves its identity after an enrolment, and renewed certificates if its files
-        /// are read-only.
+        /// The state directory, in place of the default one. An agent that enrols needs it to keep its identity.
         ///
-        /// It also remembers there where it last connected. The agent creates the directory. Give each agent its own.
+        /// The agent saves renewed certificates there if its files are read-only, and remembers where it last connected.
+        /// It creates the directory. Give each agent its own, or use the
+        /// [default](../operate/running.md#the-state-directory).
         state_dir: Option<PathBuf> => directory().optional().example(r#""state""#),
         /// Whether the agent moves connections, so that the proxies hold even shares.
         ///

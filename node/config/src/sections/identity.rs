@@ -11,6 +11,7 @@ use super::renewal::{CredentialFiles, RenewalSettings};
 use super::saved::{MountedSecret, SavePlace};
 use super::tls::{self, LoadedCredentials, TlsSection};
 use super::{RootSection, join, saved};
+use crate::DefaultStateDir;
 use crate::checker::Checker;
 use crate::role::Role;
 
@@ -80,7 +81,7 @@ fn load_content(
         if renewal.files.is_none() && TlsSection::renew().read(check, "tls").flatten().is_some() {
             let role = loaded.credentials.identity().kind;
             let warning = format!(
-                "is not a path, so a restart loses renewed certificates: set {role}.state_dir to a persistent directory"
+                "is not a path, and this node has no state directory, so a restart loses renewed certificates: set {role}.state_dir to a persistent directory"
             );
             check.warn("join", &warning);
         }
@@ -101,8 +102,19 @@ fn apply_state(
             "remove the key",
         );
     }
-    if let Some(place) = save_place(check, &loaded, renewal.state_dir.as_deref()) {
-        (loaded, renewal.fallback) = saved::prefer_saved(check, loaded, place)?;
+    let default = default_state(check, &loaded);
+    let mut place = save_place(check, &loaded, renewal.state_dir.as_deref());
+    if place.is_none() {
+        place = default.as_ref().map(|default| SavePlace {
+            key: loaded.cert_key,
+            directory: default.path.clone(),
+            secret: None,
+            is_default: true,
+        });
+        renewal.default_state.clone_from(&default);
+    }
+    if let Some(place) = place {
+        (loaded, renewal.fallback) = saved::prefer_saved(check, loaded, place, default.as_ref())?;
     }
     // An identity must never replace the enrolment file, which other machines may share.
     let is_writable = !is_enrolment || matches!(loaded.files, CredentialFiles::State(_));
@@ -110,6 +122,17 @@ fn apply_state(
     Some(loaded)
 }
 
+/// An agent that enrols has no name yet, and a pod keeps its renewals in its Secret.
+fn default_state(check: &Checker<'_>, loaded: &LoadedCredentials) -> Option<DefaultStateDir> {
+    let credentials = &loaded.credentials;
+    if !check.has_default_state || credentials.enrolment().is_some() || check.is_set(SECRET_KEY) {
+        return None;
+    }
+    let config = check.main_file.as_deref();
+    DefaultStateDir::find(credentials.identity(), config, loaded.files.cert())
+}
+
+/// Returns the place that the config names.
 fn save_place(
     check: &mut Checker<'_>,
     loaded: &LoadedCredentials,
@@ -147,5 +170,6 @@ fn save_place(
         key,
         directory,
         secret,
+        is_default: false,
     })
 }

@@ -84,12 +84,13 @@ settings! {
         /// file can have up to 1 MiB. `#` starts a comment, and a line `@name` includes a set that has no patterns.
         expected_agents: BTreeSet<NodeName> = BTreeSet::new() =>
             agents_file().named("expected_agents_file").live(),
-        /// The directory that keeps the epoch, the QUIC keys and the list of offline agents across restarts.
+        /// The state directory, in place of the default one. ACME, a relative `redb:` path, `follow` and `serve_config` need it.
         ///
-        /// With this directory, agents end their old connections within `keepalive` after a restart; without it, only
-        /// after `idle_timeout`. The proxy creates it with mode 0700 and locks it against a second process. You can
-        /// remove, restore or add it while the proxy is stopped. If it is not writable, the proxy still runs and
-        /// `mesh status` shows the reason.
+        /// Like the [default](../operate/running.md#the-state-directory), it keeps the epoch, the QUIC keys and the list of
+        /// offline agents across restarts. With those keys, agents end their old connections within `keepalive` after a
+        /// restart, and not only after `idle_timeout`. The proxy creates the directory with mode 0700 and locks it against
+        /// a second process. You can remove, restore or add it while the proxy is stopped. If it is not writable, the proxy
+        /// still runs and `mesh status` shows the reason.
         state_dir: Option<PathBuf> = None => directory().optional(),
         /// The targets that this proxy dials itself, without an agent.
         ///

@@ -9,11 +9,11 @@ use mesh_proto::name::NodeName;
 
 use super::saved::StateFile;
 use super::tls::TlsSection;
-use crate::LifetimesFile;
 use crate::reload::Reloaded;
 use crate::secret::{Digest, digest_of};
 use crate::setting::Setting;
 use crate::values::name;
+use crate::{DefaultStateDir, LifetimesFile};
 
 /// The default of `tls.renew`.
 pub const DEFAULT_SIGNER: &str = "signer";
@@ -35,6 +35,9 @@ pub struct RenewalSettings {
     /// `agent.state_dir`.
     #[doc(hidden)]
     pub state_dir: Option<PathBuf>,
+    /// Takes the place of `agent.state_dir` or `proxy.state_dir` if that is not set.
+    #[doc(hidden)]
+    pub default_state: Option<DefaultStateDir>,
     /// Receives renewed certificates if `files` cannot be written.
     #[doc(hidden)]
     pub fallback: Option<StateFile>,
@@ -67,6 +70,7 @@ impl Default for RenewalSettings {
             signer: DEFAULT_SIGNER.parse().ok(),
             files: None,
             state_dir: None,
+            default_state: None,
             fallback: None,
             enrolled: None,
             serves: None,

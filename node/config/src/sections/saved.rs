@@ -14,6 +14,7 @@ use data_encoding::HEXLOWER;
 
 use super::renewal::CredentialFiles;
 use super::tls::{CredentialsProblem, LoadedCredentials, check_time};
+use crate::DefaultStateDir;
 use crate::checker::Checker;
 use crate::input::{exists, read_text};
 use crate::join::JoinFile;
@@ -55,6 +56,8 @@ pub struct StateFile {
     pub previous: Option<Vec<u8>>,
     /// Set if the directory is a mounted Secret, which only the API can write.
     pub secret: Option<MountedSecret>,
+    /// Set if the directory is the default one.
+    pub default_dir: Option<DefaultStateDir>,
 }
 
 /// The Kubernetes Secret with an agent's configured certificate.
@@ -67,10 +70,12 @@ pub struct MountedSecret {
 
 /// Where a node saves identities.
 pub(super) struct SavePlace {
-    /// The key of the config that names it.
+    /// The key of the config that names it, or that of the certificate for the default directory.
     pub(super) key: &'static str,
     pub(super) directory: PathBuf,
     pub(super) secret: Option<MountedSecret>,
+    /// `false` if the config names the directory, even if the default is the same one.
+    pub(super) is_default: bool,
 }
 
 /// Returns the name of the file for the renewals of this configured certificate, in DER.
@@ -117,15 +122,19 @@ pub(super) fn is_absent(path: &Path) -> bool {
 
 /// Replaces the configured credentials of a node by those that it has saved for them, if there are any. Also returns
 /// the file for renewals if the configured ones cannot be written.
+///
+/// A renewal in the `default` directory counts until `place` has one, so that setting `state_dir` locks no node out.
 pub(super) fn prefer_saved(
     check: &mut Checker<'_>,
     configured: LoadedCredentials,
     place: SavePlace,
+    default: Option<&DefaultStateDir>,
 ) -> Option<(LoadedCredentials, Option<StateFile>)> {
     let SavePlace {
         key,
         directory,
         secret,
+        is_default,
     } = place;
     let enrolment = configured.credentials.enrolment();
     let name = if let Some(Enrolment { prefix, .. }) = &enrolment {
@@ -134,14 +143,24 @@ pub(super) fn prefer_saved(
         renewed_file_name(configured.credentials.chain().first()?)
     };
     let mut file = StateFile {
-        path: directory.join(name),
+        path: directory.join(&name),
         proxies: configured.proxies.clone(),
         expired_at: None,
         previous: None,
         secret,
+        default_dir: default.filter(|_| is_default).cloned(),
     };
-    let path = file.path.display();
-    let saved = match read(&file.path) {
+    // A default directory that this account cannot search is no mistake of the config, and causes no warning.
+    let source = if is_default || is_absent(&file.path) {
+        let in_default = default.map(|default| default.path.join(&name));
+        in_default.filter(|path| exists(path) == Some(true))
+    } else {
+        Some(file.path.clone())
+    };
+    let saved = source.as_deref().map(read).transpose();
+    let source = source.unwrap_or_else(|| file.path.clone());
+    let path = source.display();
+    let saved = match saved {
         Ok(saved) => saved,
         // An enrolment would overwrite what may be the only copy of the identity.
         Err(why) if enrolment.is_some() => {
@@ -178,7 +197,7 @@ pub(super) fn prefer_saved(
     let saved = match saved.map(|saved| check_time(check, saved)).transpose() {
         Ok(saved) => saved,
         Err(error) => {
-            let problem = CredentialsProblem::of(&error, &file.path, &file.path);
+            let problem = CredentialsProblem::of(&error, &source, &source);
             return check.reject(key, problem.what, problem.remedy);
         }
     };
@@ -193,17 +212,12 @@ pub(super) fn prefer_saved(
     Some((loaded, None))
 }
 
-fn read(path: &Path) -> Result<Option<Credentials>, String> {
-    if is_absent(path) {
-        return Ok(None);
-    }
+fn read(path: &Path) -> Result<Credentials, String> {
     // The remedies of these errors are for the files of `mesh certs bundle`.
     let text = read_text(path, PEM_BYTES_MAX).map_err(|error| format!("it {}", error.what))?;
     let file = JoinFile::from_text(&text).map_err(|error| format!("it {}", error.what))?;
     let [ca, cert, key] = [&file.ca, &file.cert, &file.key].map(String::as_bytes);
-    Credentials::from_embedded_pem(path, ca, cert, key)
-        .map(Some)
-        .map_err(|error| error.to_string())
+    Credentials::from_embedded_pem(path, ca, cert, key).map_err(|error| error.to_string())
 }
 
 /// Returns `saved` with the configured authorities, or the reason why it does not belong to the config.

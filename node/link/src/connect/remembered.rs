@@ -2,11 +2,11 @@
 //! no harm, because the handshake verifies the proxy.
 
 use std::io::{self, ErrorKind};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mesh_config::{AgentSpec, setup_layout};
+use mesh_config::AgentSpec;
 use mesh_io::changes::Changes;
 use mesh_io::disk;
 use mesh_proto::tunnel::DialAddress;
@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::{AddressUse, ConnectErrorKind, Remote};
-use crate::quic::state_dir::{read_bounded, write_private};
+use crate::quic::state_dir::{is_unavailable, read_bounded, write_private};
 use crate::state_file::StateFileWriter;
 
 const LOG_TARGET: &str = "node::agent::pool";
@@ -118,14 +118,21 @@ impl RememberedAddresses {
 
     /// Reads the addresses from the agent's state directory, if it has one, and saves them whenever one is added.
     pub async fn persist(self: Arc<Self>, config: Arc<AgentSpec>) {
-        let Some(path) = state_dir(&config).map(|directory| directory.join(FILE_NAME)) else {
+        let named = config.renewal.state_dir.as_ref();
+        let default = config.renewal.default_state.as_ref().map(|dir| &dir.path);
+        let Some(path) = named.or(default).map(|directory| directory.join(FILE_NAME)) else {
             return;
         };
+        let is_default = named.is_none();
+        // A host need not have a writable place, unless the config names one.
+        let is_fault = move |error: &io::Error| !(is_default && is_unavailable(error));
         let cluster = config.common.cluster.to_string();
         drop(config);
         let (source, own) = (path.clone(), cluster.clone());
         let saved = disk::run_blocking(&path, move || read(&source, &own)).await.flatten().unwrap_or_else(|error| {
-            tracing::warn!(target: LOG_TARGET, path = %path.display(), %error, "cannot read the remembered addresses of proxies; the next connection replaces the file");
+            if is_fault(&error) {
+                tracing::warn!(target: LOG_TARGET, path = %path.display(), %error, "cannot read the remembered addresses of proxies; the next connection replaces the file");
+            }
             Vec::new()
         });
         self.restore(&saved);
@@ -146,7 +153,7 @@ impl RememberedAddresses {
             Ok(SAVE_PAUSE)
         };
         let report = |error: Option<&io::Error>| {
-            if let Some(error) = error {
+            if let Some(error) = error.filter(|error| is_fault(error)) {
                 tracing::warn!(target: LOG_TARGET, path = %path.display(), %error, "cannot save the addresses of proxies; retrying, and a restart before that needs a configured address");
             }
         };
@@ -166,14 +173,6 @@ impl RememberedAddresses {
             }
         }
     }
-}
-
-/// Returns `agent.state_dir`, or else the state directory of the package or of `mesh setup` if the certificate is there.
-fn state_dir(config: &AgentSpec) -> Option<PathBuf> {
-    config.renewal.state_dir.clone().or_else(|| {
-        let directory = config.renewal.files.as_ref()?.cert().parent()?;
-        setup_layout::is_state_dir(directory, &config.common.name).then(|| directory.to_owned())
-    })
 }
 
 fn read(path: &Path, cluster: &str) -> io::Result<Vec<String>> {

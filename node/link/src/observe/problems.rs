@@ -244,9 +244,9 @@ pub fn expiring_certificates(lifetimes: &BTreeMap<String, Lifetime>, now: i64) -
                 "check the signer, if the cluster has one, or issue it again and replace its files: the running node uses the new one at once",
             ),
             "saved" => (
-                "the renewed certificate is only in memory, and the one in this node's files"
+                "the renewed certificate is not saved durably, and the one in this node's files"
                     .to_owned(),
-                "move the files to a directory that the node can write to, or replace them: it cannot restart with an expired certificate",
+                "give the node a writable, persistent state_dir, or replace the files: it cannot restart with an expired certificate",
             ),
             "authority" => (
                 "the authority of this cluster".to_owned(),

@@ -3,13 +3,16 @@
 //!
 //! A proxy also starts if the directory cannot be written. Its epoch is then derived from the time, and agents take
 //! longer to notice its next restart.
+//!
+//! A default directory also has `owner`, because another proxy or another cluster of the same name may have used it.
 
 use std::fs::{self, File, Metadata, TryLockError};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-use certs::FileKinds;
 use certs::atomic::{self, Durability, FileAccess};
+use certs::{Credentials, FileKinds};
+use data_encoding::BASE64;
 use mesh_os::fs::{is_elevated, is_own, other_readers};
 use rand::RngCore;
 
@@ -100,13 +103,44 @@ impl StateDir {
             Err(error) if error.is_fatal() => return Err(error),
             Ok(()) | Err(_) => {}
         }
+        Ok(Self::read(path, locks, rng))
+    }
+
+    /// Like [`Self::open`], for the default directory of the proxy that has `credentials`. Removes the files in `records`
+    /// if they are those of another proxy, or of a cluster with other authorities.
+    ///
+    /// # Errors
+    /// Returns an error if another process uses the directory, or if this process may not write it. The proxy then runs
+    /// without one.
+    #[doc(hidden)]
+    pub fn open_default(
+        path: &Path,
+        credentials: &Credentials,
+        records: &[PathBuf],
+        rng: &mut dyn RngCore,
+    ) -> Result<Self, StateError> {
+        let mut locks = Locks::default();
+        let claimed = locks
+            .acquire(path)
+            .and_then(|()| claim(path, credentials, records));
+        match claimed {
+            Err(StateError::Io { error, path }) if is_unavailable(&error) => {
+                Err(StateError::Io { error, path })
+            }
+            Err(error) if error.is_fatal() => Err(error),
+            // A full disk is reported by `store`, and may be freed later.
+            Ok(()) | Err(_) => Ok(Self::read(path, locks, rng)),
+        }
+    }
+
+    fn read(path: &Path, locks: Locks, rng: &mut dyn RngCore) -> Self {
         let keys = read_keys(path).ok().flatten();
-        Ok(Self {
+        Self {
             locks,
             keys: keys.unwrap_or_else(|| EndpointKeys::random(rng)),
             last_epoch: read_epoch(path).ok().flatten(),
             path: path.to_owned(),
-        })
+        }
     }
 
     /// Returns the epoch that the last start stored.
@@ -148,6 +182,44 @@ impl StateDir {
 const KEYS: &str = "quic.key";
 const EPOCH: &str = "epoch";
 const LOCK: &str = "lock";
+const OWNER: &str = "owner";
+
+/// Whether an error shows that this process has no such place to write, unlike a full or damaged disk.
+pub(crate) fn is_unavailable(error: &io::Error) -> bool {
+    matches!(
+        error.kind(),
+        ErrorKind::ReadOnlyFilesystem
+            | ErrorKind::PermissionDenied
+            | ErrorKind::NotADirectory
+            | ErrorKind::NotFound
+    )
+}
+
+/// Writes `owner`: a line with the identity, and one with the key of each authority. First removes `records` if the
+/// file names another owner. One common authority is enough, so that the records outlast a rotation of the CA.
+fn claim(
+    directory: &Path,
+    credentials: &Credentials,
+    records: &[PathBuf],
+) -> Result<(), StateError> {
+    let path = directory.join(OWNER);
+    let identity = credentials.identity().to_string();
+    let authorities: Vec<String> = credentials
+        .authority_keys()
+        .map(|key| BASE64.encode(key))
+        .collect();
+    if let Some(previous) = read(&path)? {
+        let previous = String::from_utf8_lossy(&previous);
+        let mut lines = previous.lines();
+        let is_same = lines.next() == Some(&identity)
+            && lines.any(|line| authorities.iter().any(|key| key == line));
+        for record in records.iter().filter(|record| !is_same && record.exists()) {
+            fs::remove_file(record).map_err(StateError::io(record))?;
+        }
+    }
+    let text = format!("{identity}\n{}\n", authorities.join("\n"));
+    replace(&path, text.as_bytes())
+}
 
 /// Whether a proxy has used this directory. A running proxy holds the lock of the directory itself.
 pub(crate) fn is_state_dir(path: &Path) -> bool {

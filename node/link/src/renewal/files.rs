@@ -6,7 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use certs::atomic;
-use certs::{Renewed, Subject, format_utc};
+use certs::{Inspection, Renewed, Subject, Terms, format_utc};
 use mesh_config::join::JoinFile;
 use mesh_config::{CredentialFiles, RENEWED_FILE_PREFIX, ReplacedCertificates, StateFile};
 use mesh_io::disk::write_in_time;
@@ -114,6 +114,9 @@ fn remove_unfinished(path: &Path) {
 }
 
 /// Creates or replaces the file atomically. Then removes the renewals of certificates that are no longer configured.
+///
+/// Processes with one name and different certificates share a default directory, so there a renewal stays until it is
+/// of no use to any of them.
 fn write_state(file: &StateFile, renewed: &Renewed) -> io::Result<()> {
     let text = state_text(file, renewed)?;
     prepare_state(file)?;
@@ -132,12 +135,24 @@ fn write_state(file: &StateFile, renewed: &Renewed) -> io::Result<()> {
             .is_some_and(|name| name.starts_with(RENEWED_FILE_PREFIX))
             && Some(&*name) != file.path.file_name()
             && is_own(&entry.path())
+            && (file.default_dir.is_none() || has_ended(&entry.path(), renewed))
         {
             // It does no harm if the file stays.
             let _ = fs::remove_file(entry.path());
         }
     }
     Ok(())
+}
+
+/// Whether the certificate in a state file could no longer be renewed when the signer issued `renewed`.
+fn has_ended(path: &Path, renewed: &Renewed) -> bool {
+    let end = || {
+        let file = JoinFile::read(path).ok()?;
+        let leaf = CertificateDer::from_pem_slice(file.cert.as_bytes()).ok()?;
+        let not_after = Inspection::from_der(&leaf).ok()?.not_after;
+        Some(Terms::of(&leaf).renewable_until(not_after))
+    };
+    end().is_some_and(|end| end < renewed.credentials.not_before())
 }
 
 /// Processes that share files renew at the same time. Without a lock, they could leave the key of one beside the

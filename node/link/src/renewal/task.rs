@@ -1,7 +1,6 @@
 //! Renews the certificate of a running node.
 
 use std::io;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -84,6 +83,8 @@ struct CertificateState {
     warnings: Throttle<&'static str>,
     /// Set while the files lack this certificate, with the time of the last attempt to write them.
     unsaved: Option<(Box<Renewed>, Instant)>,
+    /// Whether this certificate is saved only in a default state directory that the next start may not have.
+    is_volatile: bool,
     failure: Option<AttemptError>,
 }
 
@@ -96,7 +97,22 @@ impl CertificateState {
             credentials,
             warnings: Throttle::every(WARNING_INTERVAL),
             unsaved: None,
+            is_volatile: false,
             failure: None,
+        }
+    }
+
+    fn handle_saved(&mut self, written: &CredentialFiles) {
+        let CredentialFiles::State(file) = written else {
+            return;
+        };
+        self.is_volatile = file.default_dir.as_ref().is_some_and(|dir| dir.is_volatile);
+        if self.is_volatile {
+            tracing::warn!(
+                target: LOG_TARGET,
+                "{} is in memory or in the layer of a container, so the renewed certificate may be lost: mount a volume there, or set state_dir",
+                file.path.display()
+            );
         }
     }
 }
@@ -125,10 +141,11 @@ impl<N: RenewingNode> Renewer<N> {
             if current.chain() != state.credentials.chain() {
                 state = CertificateState::new(current);
             }
-            if state.unsaved.is_none() {
+            let is_durable = state.unsaved.is_none() && !state.is_volatile;
+            if is_durable {
                 saved = Lifetime::of(&state.credentials);
             }
-            let outdated = state.unsaved.is_some().then_some(saved);
+            let outdated = (!is_durable).then_some(saved);
             if std::mem::replace(&mut outdated_files, outdated) != outdated {
                 self.report_outdated_files(outdated);
             }
@@ -168,11 +185,14 @@ impl<N: RenewingNode> Renewer<N> {
                     .take_if(|(_, tried)| tried.elapsed() >= SAVE_RETRY)
             {
                 match Box::pin(self.save(files, &renewed)).await {
-                    Ok(Some(path)) => tracing::info!(
-                        target: LOG_TARGET,
-                        "saved the renewed certificate to {}",
-                        path.display()
-                    ),
+                    Ok(Some(written)) => {
+                        tracing::info!(
+                            target: LOG_TARGET,
+                            "saved the renewed certificate to {}",
+                            written.cert().display()
+                        );
+                        state.handle_saved(&written);
+                    }
                     Ok(None) => {}
                     Err(_) => state.unsaved = Some((renewed, Instant::now())),
                 }
@@ -222,33 +242,15 @@ impl<N: RenewingNode> Renewer<N> {
     async fn succeeded(&self, renewed: Box<Renewed>) -> CertificateState {
         let mut state = CertificateState::new(Arc::new(renewed.credentials.clone()));
         state.schedule.handle_renewed(self.clock.unix_time());
-        if let Some(files) = self.node.settings().files
-            && let Err(error) = self.save(&files, &renewed).await
-        {
-            // The errors of a Secret have their own remedies.
-            let remedy = match (&files, self.node.settings().fallback) {
-                (
-                    CredentialFiles::State(StateFile {
-                        secret: Some(_), ..
-                    }),
-                    _,
-                )
-                | (
-                    _,
-                    Some(StateFile {
-                        secret: Some(_), ..
-                    }),
-                ) => "",
-                _ => {
-                    "; move the file to a directory that the node may write (with systemd, /var/lib/mesh/NAME), or set a state directory, or kubernetes.secret"
+        if let Some(files) = self.node.settings().files {
+            match self.save(&files, &renewed).await {
+                Ok(Some(written)) => state.handle_saved(&written),
+                Ok(None) => {}
+                Err(error) => {
+                    self.warn_of_unsaved(&files, &error);
+                    state.unsaved = Some((renewed, Instant::now()));
                 }
-            };
-            tracing::warn!(
-                target: LOG_TARGET,
-                "cannot save the renewed certificate to {}, it is kept in memory until the next restart: {error}{remedy}",
-                files.cert().display()
-            );
-            state.unsaved = Some((renewed, Instant::now()));
+            }
         }
         self.count(if state.unsaved.is_some() {
             "not_saved"
@@ -257,6 +259,28 @@ impl<N: RenewingNode> Renewer<N> {
         });
         tracing::info!(target: LOG_TARGET, until = %format_utc(state.credentials.not_after()), "renewed the certificate");
         state
+    }
+
+    fn warn_of_unsaved(&self, files: &CredentialFiles, error: &io::Error) {
+        let has_secret = |file: &StateFile| file.secret.is_some();
+        let is_in_secret = matches!(files, CredentialFiles::State(file) if has_secret(file))
+            || self
+                .node
+                .settings()
+                .fallback
+                .as_ref()
+                .is_some_and(has_secret);
+        // The errors of a Secret have their own remedies.
+        let remedy = if is_in_secret {
+            ""
+        } else {
+            "; free space on the disk, or set a writable state_dir, or kubernetes.secret"
+        };
+        tracing::warn!(
+            target: LOG_TARGET,
+            "cannot save the renewed certificate to {}, it is kept in memory until the next restart: {error}{remedy}",
+            files.cert().display()
+        );
     }
 
     fn failed(&self, state: &mut CertificateState, signer: &NodeName, error: &AttemptError) {
@@ -288,11 +312,11 @@ impl<N: RenewingNode> Renewer<N> {
         &self,
         files: &CredentialFiles,
         renewed: &Renewed,
-    ) -> io::Result<Option<PathBuf>> {
+    ) -> io::Result<Option<CredentialFiles>> {
         let (replaced, fallback) = (self.history.lock().clone(), self.node.settings().fallback);
         let write = async |files: &CredentialFiles| {
             let is_written = self.node.save(files, renewed, &replaced).await?;
-            io::Result::Ok(is_written.then(|| files.cert().to_owned()))
+            io::Result::Ok(is_written.then(|| files.clone()))
         };
         match (write(files).await, fallback) {
             (Err(first), Some(file)) => write(&CredentialFiles::State(file))

@@ -14,6 +14,10 @@ pub(super) fn user_config(_home: Option<PathBuf>) -> Option<PathBuf> {
         .or_else(|| get_known_folder_path(KnownFolder::LocalAppData))
 }
 
+pub(super) fn user_state() -> Option<PathBuf> {
+    user_config(None)
+}
+
 pub(super) fn home_of_git() -> Option<PathBuf> {
     let home = std::env::var_os("HOME").or_else(|| {
         let mut home = std::env::var_os("HOMEDRIVE")?;

@@ -172,6 +172,21 @@ pub(super) fn is_own(metadata: &Metadata) -> bool {
     metadata.uid() == Uid::effective().as_raw()
 }
 
+#[cfg(linux)]
+pub(super) fn is_volatile(path: &Path) -> bool {
+    use nix::sys::statfs::{OVERLAYFS_SUPER_MAGIC, TMPFS_MAGIC, statfs};
+
+    let nearest = path.ancestors().find_map(|path| statfs(path).ok());
+    nearest.is_some_and(|found| {
+        [TMPFS_MAGIC, OVERLAYFS_SUPER_MAGIC].contains(&found.filesystem_type())
+    })
+}
+
+#[cfg(not(linux))]
+pub(super) fn is_volatile(_path: &Path) -> bool {
+    false
+}
+
 pub(super) fn belongs_to_sudo_caller(metadata: &Metadata) -> bool {
     let caller = std::env::var("SUDO_UID").ok();
     let caller = caller.and_then(|uid| uid.parse::<u32>().ok());

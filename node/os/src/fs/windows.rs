@@ -119,6 +119,10 @@ pub(super) fn is_own(_metadata: &Metadata) -> bool {
     true
 }
 
+pub(super) fn is_volatile(_path: &Path) -> bool {
+    false
+}
+
 pub(super) fn belongs_to_sudo_caller(_metadata: &Metadata) -> bool {
     false
 }

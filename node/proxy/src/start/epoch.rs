@@ -1,21 +1,37 @@
-//! Stores the epoch of this proxy in its state directory.
+//! Opens the default state directory of this proxy, and stores its epoch in the one that it uses.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use mesh_config::ProxySpec;
 use mesh_config::api::admin_api::{KnownKind, Problem};
 use mesh_io::disk::run_blocking;
 use mesh_io::live::Live;
 use mesh_link::quic::state_dir::StateDir;
+use rand::RngCore;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+use crate::directory::absent::file::AgentsFile;
 use crate::directory::members::Start;
+use crate::peers::history::ProxyHistory;
 
 const LOG_TARGET: &str = "node::proxy::epoch";
 
 /// The interval between attempts to write the state directory after a failure.
 const RETRY: Duration = Duration::from_secs(60);
+
+/// Opens the default state directory. Returns `None` without one, on a read-only host, and for the second process of a
+/// proxy. Blocks.
+pub(crate) fn open_default(config: &ProxySpec, rng: &mut dyn RngCore) -> Option<StateDir> {
+    let path = &config.renewal.default_state.as_ref()?.path;
+    let records = [AgentsFile::path(path), ProxyHistory::path(path)];
+    StateDir::open_default(path, &config.common.credentials, &records, rng)
+        .inspect_err(|error| {
+            tracing::info!(target: LOG_TARGET, %error, "running without the default state directory: agents may take longer to notice the next restart");
+        })
+        .ok()
+}
 
 /// Stores the epoch, and sets `problem` if that fails. Blocks.
 pub(crate) fn store(directory: &mut StateDir, epoch: u64, problem: &Live<Option<Problem>>) {

@@ -1,5 +1,6 @@
 //! Spawns the tasks of a proxy whose listeners are bound.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use mesh_link::connect::Transports;
@@ -96,7 +97,12 @@ impl Proxy {
     }
 
     /// Watches for stalled streams, revoked trust, peers that differ, missing agents, broken sites, isolation and uneven shares.
-    pub(super) fn spawn_monitors(&mut self, links: Arc<PeerLinks>, isolation: IsolationMonitor) {
+    pub(super) fn spawn_monitors(
+        &mut self,
+        links: Arc<PeerLinks>,
+        isolation: IsolationMonitor,
+        state_dir: Option<PathBuf>,
+    ) {
         let (tasks, cut) = (&mut self.background, &self.lifecycle.cut);
         let (settings, connections) = (self.settings.clone(), self.directory.connections.clone());
         tasks.spawn(self.router.budget.clone().enforce());
@@ -114,7 +120,7 @@ impl Proxy {
                 .clone()
                 .record(settings.clone(), self.membership.clone(), links.clone()),
         );
-        if let Some(state_dir) = settings.config().state_dir.clone() {
+        if let Some(state_dir) = state_dir {
             tasks.spawn_until(cut, history.clone().store(state_dir));
         }
         tasks.spawn_until(cut, comparison.run(settings.clone(), links.clone()));

@@ -94,7 +94,7 @@ impl Host {
     fn installed(starter: Starter, node: Ownership) -> Result<Self, CliError> {
         Ok(Self {
             starter,
-            config_dir: "/etc/mesh".into(),
+            config_dir: mesh_config::setup_layout::CONFIG_DIR.into(),
             state_root: STATE_ROOT.into(),
             signer_dir: SIGNER_DIR.into(),
             output_dir: std::env::current_dir().map_err(failed)?,

@@ -57,10 +57,14 @@ pub(crate) struct AgentsFile {
 }
 
 impl AgentsFile {
+    pub(crate) fn path(state_dir: &Path) -> PathBuf {
+        state_dir.join("agents.json")
+    }
+
     /// Adds the stored records to `directory`. `proxy` is the name of this proxy. An unreadable file is logged and
     /// ignored. Blocks.
     pub(crate) fn open(state_dir: &Path, proxy: NodeName, directory: Arc<AgentDirectory>) -> Self {
-        let path = state_dir.join("agents.json");
+        let path = Self::path(state_dir);
         match read(&path) {
             Ok(records) => directory.absent.import(records),
             Err(error) if error.kind() == ErrorKind::NotFound => {}
