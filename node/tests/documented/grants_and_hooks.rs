@@ -37,9 +37,9 @@ pub(super) async fn main() -> Result {
     let mut config = ProxyConfig::new(credentials, "default".parse()?);
     config.common.quic.listen = (Ipv4Addr::LOCALHOST, 0).into();
     config.drain_notice = Duration::ZERO;
-    // By default, agents may not dial. This grant permits a2 to dial the targets of a1.
+    // Agents and users need a grant. This one permits a2 and all users to dial the targets of a1.
     config.grants = vec![Grant {
-        who: vec!["agent:a2".parse()?],
+        who: vec!["agent:a2".parse()?, "user:*".parse()?],
         may: [Permission::Dial].into(),
         agents: Some(vec!["a1".parse()?]),
         targets: None,
