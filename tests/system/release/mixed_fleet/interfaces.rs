@@ -12,6 +12,14 @@ use super::Version::{Current, Released};
 use super::fleet::MixedVersions;
 use super::{Names, Version, items, lost, members, path_in};
 
+/// The defaults of the release's flags that have changed. Each has a step under "Upgrading" in the changelog.
+const FORMER_FLAG_DEFAULTS: [&str; 4] = [
+    " kube install: default read",
+    " setup agent: default 7480",
+    " setup cluster: default 7480",
+    " setup proxy: default 7480",
+];
+
 #[cfg_attr(feature = "release", test)]
 fn released_verbs_and_flags_exist() -> Result {
     let dir = tempfile::tempdir()?;
@@ -26,6 +34,7 @@ fn released_verbs_and_flags_exist() -> Result {
         compared.extend(options(&released).iter().map(|it| format!("{verb} {it}")));
         verbs.extend(subcommands(&released).map(|name| format!("{verb} {name}")));
     }
+    missing.retain(|line| !FORMER_FLAG_DEFAULTS.contains(&line.as_str()));
     ensure!(missing.is_empty(), "lost: {missing:#?}");
     ensure!(compared.contains(" tunnel upsert --ttl"), "{compared:#?}");
     Ok(())
@@ -99,8 +108,9 @@ fn keys(path: &str, schema: &Value) -> Names {
     found
 }
 
-/// The defaults of the release that have changed. Each has a step under "Upgrading" in the changelog.
-const FORMER_DEFAULTS: [&str; 2] = [
+/// The defaults of the release's keys that have changed. Each has a step under "Upgrading" in the changelog.
+const FORMER_KEY_DEFAULTS: [&str; 3] = [
+    ".workload.0.pod_volumes = \"read\"",
     ".proxy.read_needs_grant = false",
     ".proxy.end_revoked = false",
 ];
@@ -134,11 +144,18 @@ fn released_config_files_yield_the_same_values() -> Result {
             .replace("denied.txt", "denied")
             .replace("/var/lib/mesh", "state");
         let copy = format!("{}.toml", file.replace('/', "-"));
-        fs::write(dir.join(&copy), text)?;
-        let name = if role == "proxy" { "proxy-1" } else { "a1" };
-        configs.push(format!(
-            "{copy} --set tls.ca=certs/ca.pem --set tls.cert=certs/{name}.pem --set tls.key=certs/{name}.key"
-        ));
+        fs::write(dir.join(&copy), &text)?;
+        let (name, join) = match role {
+            "proxy" => ("proxy-1", "p1.join"),
+            _ => ("a1", "a1.join"),
+        };
+        configs.push(if text.contains("\njoin = ") {
+            format!("{copy} --set join={join}")
+        } else {
+            format!(
+                "{copy} --set tls.ca=certs/ca.pem --set tls.cert=certs/{name}.pem --set tls.key=certs/{name}.key"
+            )
+        });
     }
     let mut changed = Vec::new();
     for config in configs {
@@ -148,7 +165,7 @@ fn released_config_files_yield_the_same_values() -> Result {
         // These depend on the memory limit.
         let budgets = [".quic.buffer_bytes_max =", ".quic.stream_window ="];
         released.retain(|value| !budgets.iter().any(|key| value.starts_with(key)));
-        released.retain(|value| !FORMER_DEFAULTS.contains(&value.as_str()));
+        released.retain(|value| !FORMER_KEY_DEFAULTS.contains(&value.as_str()));
         changed.extend(lost(&config, &released, &shown(Current, dir, &config)?));
     }
     ensure!(changed.is_empty(), "changed: {changed:#?}");

@@ -109,8 +109,8 @@ fn command_lines() -> Vec<String> {
         ("services", ""),
         ("streams", ""),
         ("tunnel ls", ""),
-        ("explain", "a1 service:web"),
-        ("explain", "a1 FORBIDDEN"),
+        ("explain", "--as token:ci a1 service:web"),
+        ("explain", "--as token:ci a1 FORBIDDEN"),
         ("log-level", ""),
     ] {
         for flags in [

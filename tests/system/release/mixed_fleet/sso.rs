@@ -16,7 +16,9 @@ fn a_released_proxy_refuses_a_login_of_single_sign_on() -> Result {
     laptop.forward(&sso.granted())?.echoes()?;
 
     let (address, dir) = (free_port()?, sso.fleet.dir());
-    let proxy = sso.fleet.node(Kind::Proxy, "released");
+    // No grant names a user, so only the default rights apply.
+    let grant = "[[grant]]\nwho = ['agent:a1']\nmay = ['dial']";
+    let proxy = sso.fleet.node(Kind::Proxy, "released").text(grant);
     let line = format!("--config {}", proxy.listen("quic", address).write()?);
     let mut proxy = Process::spawn(Version::Released.command(dir, &line)?)?;
     proxy.wait_for_log("proxy started")?;
