@@ -138,6 +138,11 @@ impl ReloadHandle {
         error
     }
 
+    /// Reports the errors despite which the node has started, until a reload succeeds.
+    pub fn report_tolerated(&self, errors: &ConfigErrors) {
+        self.reloaded(Err(Rejection::at_start(errors)));
+    }
+
     /// Call this only after the node has applied or rejected the files that it has read, because clients of the admin API
     /// then stop waiting.
     pub fn set_change_check(&self, check: Arc<dyn ChangeCheck>) {

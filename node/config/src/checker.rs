@@ -34,7 +34,7 @@ pub(super) struct Checker<'a> {
     written: Value,
     /// The same with defaults, canonical spellings and absolute paths.
     effective: Value,
-    report: &'a mut Report,
+    pub(super) report: &'a mut Report,
     warnings: Vec<Warning>,
     /// The source of the files that keys name.
     pub(super) files: ConfigFiles,
@@ -99,6 +99,11 @@ impl<'a> Checker<'a> {
         self.warnings
             .sort_by(|a, b| a.place.order().cmp(&b.place.order()));
         (self.effective, self.warnings)
+    }
+
+    /// The effective values of the keys that were read so far, and the written ones of the others.
+    pub(super) fn effective(&self) -> &Value {
+        &self.effective
     }
 
     pub(super) fn written(&self, key: &str) -> Option<&Value> {

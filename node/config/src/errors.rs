@@ -10,6 +10,7 @@ use mesh_io::message;
 
 use super::format::Format;
 use super::lookalikes::lookalike;
+use super::tolerance::Tolerable;
 
 /// The most errors that one load lists.
 pub(super) const ERRORS_MAX: usize = 100;
@@ -204,9 +205,10 @@ impl fmt::Display for Warning {
 }
 
 /// The findings of a load so far.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(super) struct Report {
     pub(super) errors: Vec<ConfigError>,
+    pub(super) tolerable: Vec<Tolerable>,
     /// Keys that already have an error: they are not also reported as missing.
     pub(super) invalid_keys: BTreeSet<String>,
     /// Parts of a file could not be parsed and may contain the keys that seem to be missing.
@@ -244,13 +246,24 @@ impl Report {
         remedy: impl Into<String>,
     ) {
         self.invalid_keys.insert(key.to_owned());
+        self.errors.push(self.new_error(place, key, what, remedy));
+    }
+
+    /// Returns an error in the syntax of the file at `place`.
+    pub(super) fn new_error(
+        &self,
+        place: Place,
+        key: &str,
+        what: impl Into<String>,
+        remedy: impl Into<String>,
+    ) -> ConfigError {
         let format = self.format_at(&place);
-        self.errors.push(ConfigError {
+        ConfigError {
             place,
             key: truncated(key),
             what: shortened(&format.translate(&what.into())),
             remedy: shortened(&format.translate(&remedy.into())),
-        });
+        }
     }
 
     /// The errors of a load that has failed.

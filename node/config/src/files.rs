@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use certs::{ReadError, decode_pem};
 
-use super::include;
+use super::include::{self, Listing};
 use super::input::{self, Unreadable};
 
 /// The key `reload_on`.
@@ -128,26 +128,32 @@ impl ConfigFiles {
     }
 
     /// As [`include::files`].
-    pub(super) fn included(&self, path: &Path) -> Result<Vec<PathBuf>, (String, &'static str)> {
+    pub(super) fn included(&self, path: &Path) -> Result<Listing, (String, &'static str)> {
         match self {
             Self::Disk | Self::OtherHost => include::files(path),
-            Self::Staged(_) if self.staged_text(path).is_some() => Ok(vec![path.to_owned()]),
+            Self::Staged(_) if self.staged_text(path).is_some() => {
+                Ok(Listing::of(vec![path.to_owned()]))
+            }
             Self::Staged(texts) => {
                 let staged =
                     Vec::from_iter(texts.names_in(&resolved(path)).map(|name| path.join(name)));
                 // Installing a file creates its directory.
                 let mut files = if !staged.is_empty() && !path.exists() {
-                    Vec::new()
+                    Listing::default()
                 } else {
                     include::files(path)?
                 };
-                files.extend(staged);
-                files.sort();
-                files.dedup();
+                files.included.extend(staged);
+                files.included.sort();
+                files.included.dedup();
                 Ok(files)
             }
-            Self::Previous(texts) if texts.contains_key(path) => Ok(vec![path.to_owned()]),
-            Self::Previous(texts) => Ok(texts.names_in(path).map(|name| path.join(name)).collect()),
+            Self::Previous(texts) if texts.contains_key(path) => {
+                Ok(Listing::of(vec![path.to_owned()]))
+            }
+            Self::Previous(texts) => Ok(Listing::of(
+                texts.names_in(path).map(|name| path.join(name)).collect(),
+            )),
         }
     }
 }
@@ -158,7 +164,7 @@ pub fn is_same_place(a: &Path, b: &Path) -> bool {
 }
 
 /// Resolves the links in the part of `path` that exists.
-fn resolved(path: &Path) -> PathBuf {
+pub(super) fn resolved(path: &Path) -> PathBuf {
     let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     let resolve = |part: &Path| {
         Some(

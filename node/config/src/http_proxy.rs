@@ -22,7 +22,7 @@ const PROXY_VARIABLES: [&str; 4] = ["HTTPS_PROXY", "https_proxy", "ALL_PROXY", "
 const EXCEPTION_VARIABLES: [&str; 2] = ["NO_PROXY", "no_proxy"];
 
 const PASSWORD_FILE: &str = "?password_file=";
-const PASSWORD_FILE_BYTES_MAX: u64 = 4096;
+pub(super) const PASSWORD_FILE_BYTES_MAX: u64 = 4096;
 
 /// A web proxy that supports CONNECT. `FromStr` parses `http://[user[:password]@]host:port`. `Display`
 /// and `Debug` mask the password.
@@ -156,6 +156,7 @@ impl HttpProxy {
             let what = format!("{} does not have exactly one line", path.display());
             return check.reject(key, what, "write only the password into it");
         }
+        check.check_secret(key, &path, password);
         proxy.authorization = basic_authorization(user, password.bytes());
         let path = std::path::absolute(&path).unwrap_or(path);
         check.show(key, format!("{proxy}{PASSWORD_FILE}{}", path.display()));

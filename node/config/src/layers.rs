@@ -9,7 +9,9 @@ use ::config::{Config, ConfigError as MergeError, Map, Source, Value, ValueKind}
 use super::environment::{self, ENV_PREFIX};
 use super::errors::{Place, Report, quoted};
 use super::files::{ConfigFiles, ConfigTexts};
+use super::include::Listing;
 use super::input::{self, Unreadable};
+use super::key::full_key;
 use super::origins::{Origins, SourceLocation};
 use super::parse::{self, Step};
 use super::sharing;
@@ -73,11 +75,12 @@ impl Layers {
                 self.report.incomplete = true;
                 let what = format!("{} {what}", path.display());
                 self.report.error(place, &key, what, remedy);
-                Vec::new()
+                Listing::default()
             });
             self.origins.includes.push(path);
-            self.origins.included.extend_from_slice(&files);
-            for file in files {
+            self.origins.included.extend_from_slice(&files.included);
+            self.origins.unread.extend(files.unread);
+            for file in files.included {
                 if let Some((nested, _)) = self.file(&file.into(), source).into_iter().next() {
                     let what = "is not allowed in an included file";
                     let remedy = format!("name all files in {}", main.display());
@@ -225,13 +228,16 @@ impl Layers {
         self.layers.push(Layer(Map::from_iter(entry)));
     }
 
-    /// Merges all layers. Returns the values, their origins and the findings.
-    pub(super) fn merge(mut self) -> (serde_json::Value, Origins, Report) {
+    /// Merges all layers, without the `omitted` keys. Returns the values, their origins and the findings.
+    pub(super) fn merge(mut self, omitted: &[String]) -> (serde_json::Value, Origins, Report) {
         let mut builder = Config::builder();
         for layer in self.layers {
             builder = builder.add_source(layer);
         }
         let merged = builder.build().and_then(|mut merged| {
+            if !omitted.is_empty() {
+                omit("", &mut merged.cache, omitted);
+            }
             self.origins
                 .record_merged("", &mut merged.cache, &mut self.report);
             merged.try_deserialize()
@@ -244,6 +250,23 @@ impl Layers {
             serde_json::json!({})
         });
         (values, self.origins, self.report)
+    }
+}
+
+/// Removes the `omitted` keys from `value`, which is at `key`.
+fn omit(key: &str, value: &mut Value, omitted: &[String]) {
+    let keep = |key: String, inner: &mut Value| {
+        omit(&key, inner, omitted);
+        !omitted.contains(&key)
+    };
+    if let ValueKind::Table(table) = &mut value.kind {
+        table.retain(|name, inner| keep(full_key(key, name), inner));
+    } else if let ValueKind::Array(list) = &mut value.kind {
+        let mut count = 0;
+        list.retain_mut(|inner| {
+            count += 1;
+            keep(format!("{key}[{}]", count - 1), inner)
+        });
     }
 }
 
@@ -309,7 +332,7 @@ fuzz_target!(
             layers.variable(key, value);
             layers.set_flag(key, value);
         }
-        let (_, _, report) = layers.merge();
+        let (_, _, report) = layers.merge(&[]);
         assert!(!report.errors.is_empty() || toml::de::DeTable::parse(text).is_ok());
     }
 );
@@ -325,7 +348,7 @@ fuzz_target!(
         let mut layers = Layers::default();
         layers.text(&Path::new("mesh.yaml").into(), text);
         layers.end_files();
-        let (_, _, report) = layers.merge();
+        let (_, _, report) = layers.merge(&[]);
         assert!(!report.incomplete || !report.errors.is_empty());
     }
 );
@@ -341,7 +364,7 @@ fuzz_target!(
         let mut layers = Layers::default();
         layers.text(&Path::new("mesh.json").into(), text);
         layers.end_files();
-        let (_, _, report) = layers.merge();
+        let (_, _, report) = layers.merge(&[]);
         // A generator that has failed leaves an empty file, or the beginning of one.
         let is_cut = text.trim().is_empty() || (text.starts_with('{') && !text.contains('}'));
         if is_cut || report.incomplete {

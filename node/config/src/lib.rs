@@ -21,6 +21,7 @@
 //! | `input`, `syntax`, `parse` | reads files, and checks syntax, keys and types |
 //! | `format`, `yaml` | the formats besides TOML |
 //! | `checker`, `errors`, `lookalikes`, `templates` | collects errors and warnings |
+//! | `tolerance` | the errors despite which an agent starts |
 //! | `schema` | the keys as JSON Schema |
 //! | `show`, `annotate` | the effective configuration, with the origin of each value |
 //! | `reload` | the keys that a reload has changed |
@@ -101,6 +102,7 @@ mod spec;
 pub mod store_url;
 pub mod syntax;
 mod templates;
+mod tolerance;
 #[doc(hidden)]
 pub mod units;
 mod values;
@@ -125,13 +127,13 @@ pub use filter::log_filter_with_audit;
 pub use filter::{InvalidFilter, log_filter};
 pub use format::Format;
 pub use http_proxy::{HttpProxy, InvalidHttpProxy};
-pub use include::{files as included_files, is_included_name};
+pub use include::{Listing, files as list_included, is_included_name, is_listed_name};
 pub use last_read::LastRead;
 pub use lifetimes::{Lifetimes, LifetimesFile};
 pub use load::Sources;
 pub use load::{
-    PartialCheck, Resolved, check_without_files, load_expired, load_from, load_future_agent,
-    resolve, resolve_with_default_state,
+    PartialCheck, Resolved, check_without_files, load_at_start, load_expired, load_from,
+    load_future_agent, resolve, resolve_with_default_state,
 };
 pub use loaded::{Loaded, load};
 pub use model::*;

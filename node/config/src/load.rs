@@ -20,7 +20,7 @@ use super::sharing::{self, Sharing};
 use super::show::InDeclaredOrder;
 use super::snapshot::{SavedSnapshot, SharedFiles};
 use super::spec::NodeSpec;
-use super::{annotate, environment, http_proxy, templates};
+use super::{annotate, environment, http_proxy, include, templates};
 
 /// The sources of a configuration. Each can be absent, but not all of them.
 ///
@@ -58,6 +58,8 @@ pub struct Resolved {
     pub files: Vec<PathBuf>,
     pub texts: ConfigTexts,
     pub effective: EffectiveConfig,
+    /// The errors despite which an agent starts. Only [`load_at_start`] returns settings with errors.
+    pub tolerated: Option<ConfigErrors>,
 }
 
 /// The value of every key, with its origin. [`Loaded`](super::Loaded) documents the methods.
@@ -130,6 +132,11 @@ pub fn load_from(
     })
 }
 
+/// As [`load_from`], for a node that starts. An agent gets its settings despite tolerable errors.
+pub fn load_at_start(sources: &Sources) -> Result<Resolved, ConfigErrors> {
+    load_tolerantly(sources, unix_time(), follow_host)
+}
+
 fn follow_host(check: &mut Checker<'_>) {
     check.has_default_state = true;
     check.proxy_shards = || DefaultShards::of_host().count;
@@ -138,7 +145,7 @@ fn follow_host(check: &mut Checker<'_>) {
 
 /// Returns the config of an agent that can start once the clock has reached the validity of its certificates.
 pub fn load_future_agent(sources: &Sources) -> Option<Resolved> {
-    let loaded = load_layers(sources, &ConfigFiles::Disk, unix_time(), |check| {
+    let loaded = load_tolerantly(sources, unix_time(), |check| {
         check.accepts_future = true;
         follow_host(check);
     });
@@ -150,7 +157,7 @@ pub fn load_future_agent(sources: &Sources) -> Option<Resolved> {
 /// Returns the settings of a config whose only error is that the node's certificate has expired.
 pub fn load_expired(sources: &Sources) -> Option<Settings> {
     let now = unix_time();
-    let loaded = load_layers(sources, &ConfigFiles::Disk, now, |check| {
+    let loaded = load_tolerantly(sources, now, |check| {
         check.accepts_expired = true;
         check.has_default_state = true;
     });
@@ -167,10 +174,17 @@ pub struct PartialCheck {
 
 /// Checks a config on a host that lacks keys, or other files that it names. Skips the rules that need those files.
 pub fn check_without_files(sources: &Sources) -> Result<PartialCheck, ConfigErrors> {
-    let checked = check_layers(sources, &ConfigFiles::OtherHost, unix_time(), |check| {
-        check.has_default_state = true;
-    });
+    let checked = check_layers(
+        sources,
+        &ConfigFiles::OtherHost,
+        unix_time(),
+        &[],
+        |check| {
+            check.has_default_state = true;
+        },
+    );
     let mut report = checked.report;
+    report.refuse_tolerable();
     if !report.errors.is_empty() || (checked.spec.is_none() && report.unchecked.is_empty()) {
         return Err(report.into_errors().and(checked.misspelt));
     }
@@ -200,6 +214,7 @@ pub(super) fn merge_layers(
     sources: &Sources,
     files: &ConfigFiles,
     copy: Option<&SharedFiles>,
+    omitted: &[String],
 ) -> (Value, Origins, Report, ConfigTexts) {
     let mut layers = Layers::default();
     let main = sources.file.as_deref();
@@ -225,7 +240,7 @@ pub(super) fn merge_layers(
     if let Some(role) = sources.role {
         layers.dedicated_flag("--role", "role", role.as_str());
     }
-    let (values, origins, report) = layers.merge();
+    let (values, origins, report) = layers.merge(omitted);
     (values, origins, report, texts.unwrap_or_default())
 }
 
@@ -235,7 +250,42 @@ fn load_layers(
     now: i64,
     prepare: impl FnOnce(&mut Checker<'_>),
 ) -> Result<Resolved, ConfigErrors> {
-    let checked = check_layers(sources, files, now, prepare);
+    let mut checked = check_layers(sources, files, now, &[], prepare);
+    checked.report.refuse_tolerable();
+    into_resolved(checked)
+}
+
+fn load_tolerantly(
+    sources: &Sources,
+    now: i64,
+    prepare: impl Fn(&mut Checker<'_>),
+) -> Result<Resolved, ConfigErrors> {
+    let check =
+        |omitted: &[String]| check_layers(sources, &ConfigFiles::Disk, now, omitted, &prepare);
+    let written = check(&[]);
+    if written.report.tolerable.is_empty() {
+        return into_resolved(written);
+    }
+    let mut report = written.report.clone();
+    report.refuse_tolerable();
+    let errors = report.into_errors().and(written.misspelt.clone());
+    // Other keys may need an omitted one.
+    let loaded =
+        into_resolved(check(&written.report.omitted_keys())).or_else(|_| into_resolved(written));
+    match loaded {
+        Ok(mut loaded) if matches!(loaded.settings.0.base, RoleBase::Agent(_)) => {
+            // The correction may be in a file that only an omitted key names.
+            loaded.files.extend_from_slice(errors.files());
+            loaded.files.sort();
+            loaded.files.dedup();
+            loaded.tolerated = Some(errors);
+            Ok(loaded)
+        }
+        Ok(_) | Err(_) => Err(errors),
+    }
+}
+
+fn into_resolved(checked: CheckedLayers) -> Result<Resolved, ConfigErrors> {
     let report = checked.report;
     let Some(spec) = checked.spec.filter(|_| report.errors.is_empty()) else {
         // A misspelt variable may be the reason for a missing value.
@@ -256,6 +306,7 @@ fn load_layers(
         warnings,
         files: report.files.into_iter().collect(),
         texts: checked.texts,
+        tolerated: None,
     })
 }
 
@@ -276,9 +327,11 @@ fn check_layers(
     sources: &Sources,
     files: &ConfigFiles,
     now: i64,
+    omitted: &[String],
     prepare: impl FnOnce(&mut Checker<'_>),
 ) -> CheckedLayers {
-    let (mut values, mut origins, mut report, mut texts) = merge_layers(sources, files, None);
+    let (mut values, mut origins, mut report, mut texts) =
+        merge_layers(sources, files, None, omitted);
     let proxy = &values["proxy"];
     let state_dir = proxy["follow"].as_str().and(proxy["state_dir"].as_str());
     let saved = state_dir.map(|dir| SavedSnapshot::path(&origins.resolve("proxy.state_dir", dir)));
@@ -286,14 +339,14 @@ fn check_layers(
         .as_deref()
         .and_then(|file| sharing::read_saved(file)?.copy);
     if copy.is_some() {
-        (values, origins, report, texts) = merge_layers(sources, files, copy.as_deref());
+        (values, origins, report, texts) = merge_layers(sources, files, copy.as_deref(), omitted);
     }
     report.files.extend(saved);
 
     let unreplaced = templates::unreplaced(&values);
     let mut check = Checker::new(values, &origins, &mut report, now);
-    for (key, warning) in unreplaced {
-        check.warn(&key, &warning);
+    for (key, form) in unreplaced {
+        check.placeholder_error(&key, form);
     }
     check.files = files.clone();
     check.main_file.clone_from(&sources.file);
@@ -308,7 +361,9 @@ fn check_layers(
     let ignored_variable = spec
         .as_mut()
         .and_then(|spec| spec.transport.apply_variables(&mut check, &sources.env));
+    include::check_unread(&mut check);
     let (values, mut warnings) = check.finish();
+    warnings.extend(report.tolerate_copy().into_iter().map(Warning::from));
     let misspelt = environment::misspelt(&sources.env);
     warnings.extend(
         misspelt

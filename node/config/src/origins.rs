@@ -1,6 +1,6 @@
 //! The origin of each value.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -24,6 +24,8 @@ pub(super) struct Origins {
     pub(super) includes: Vec<PathBuf>,
     /// The files of those entries, in the order in which they were read.
     pub(super) included: Vec<PathBuf>,
+    /// The other files of those entries that may be meant as configs.
+    pub(super) unread: BTreeSet<PathBuf>,
 }
 
 /// The place where a value was written, and its key.

@@ -12,6 +12,7 @@ use aws_lc_rs::digest;
 use mesh_proto::name::TokenName;
 
 use super::lookalikes::lookalike;
+use super::templates;
 
 /// The most tokens that one file may hold.
 pub const TOKENS_MAX: usize = 10_000;
@@ -59,6 +60,18 @@ impl TokenTable {
     /// # Errors
     /// All invalid lines at once; the errors contain no token.
     pub fn from_text(text: &str) -> Result<Self, TokenTableErrors> {
+        let mut faults: Vec<TokenFault> = placeholder_faults(text).collect();
+        match Self::without_placeholders(text) {
+            Ok(table) if faults.is_empty() => return Ok(table),
+            Ok(_) => {}
+            Err(errors) => faults.extend(errors.0),
+        }
+        faults.sort_by_key(|fault| fault.line);
+        Err(TokenTableErrors(faults))
+    }
+
+    /// As [`Self::from_text`], but skips the lines of [`placeholder_faults`].
+    pub(crate) fn without_placeholders(text: &str) -> Result<Self, TokenTableErrors> {
         let mut table = Self::default();
         let mut names = BTreeMap::new();
         let mut lines_by_digest = BTreeMap::new();
@@ -74,7 +87,7 @@ impl TokenTable {
         for (index, line) in text.lines().enumerate() {
             let line_number = index + 1;
             let line = line.trim();
-            if line.is_empty() || line.starts_with('#') {
+            if line.is_empty() || line.starts_with('#') || placeholder(line).is_some() {
                 continue;
             }
             if faults.len() == ERRORS_MAX {
@@ -319,6 +332,9 @@ pub fn presented(text: &str) -> Result<Vec<&str>, TokenFault> {
             "write the token, or a line `name:token` as in a tokens file",
         ));
     };
+    if let Some(fault) = placeholder_fault(number, line) {
+        return Err(fault);
+    }
     let is_alone = lines.next().is_none();
     let is_named = line
         .split_once(':')
@@ -342,6 +358,24 @@ pub fn presented(text: &str) -> Result<Vec<&str>, TokenFault> {
         .collect();
     presented.extend(unquoted);
     Ok(presented)
+}
+
+/// Returns the first lines of a tokens file that have a placeholder.
+pub(super) fn placeholder_faults(text: &str) -> impl Iterator<Item = TokenFault> {
+    let lines = (1..).zip(text.lines().map(str::trim));
+    lines
+        .filter(|(_, line)| !line.starts_with('#'))
+        .filter_map(|(number, line)| placeholder_fault(number, line))
+        .take(ERRORS_MAX)
+}
+
+fn placeholder_fault(number: usize, line: &str) -> Option<TokenFault> {
+    let what = format!("the line has {}", placeholder(line)?);
+    Some(TokenFault::at(number, what, templates::SECRET_REMEDY))
+}
+
+fn placeholder(line: &str) -> Option<templates::Form> {
+    templates::in_secret(line).or_else(|| templates::in_secret(line.split_once(':')?.1))
 }
 
 /// Returns a valid tokens file without the entries that `current` lacks.

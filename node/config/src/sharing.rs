@@ -18,7 +18,7 @@ use super::snapshot::{
     COPY_DIR, SNAPSHOT_BYTES_MAX, SavedSnapshot, SharedFiles, name_in_copy, name_within,
 };
 use super::units::format_size;
-use super::{AuthFiles, DenyEntry, ProxyBase, ProxySpec, sections};
+use super::{AuthFiles, DenyEntry, ProxyBase, ProxySpec, sections, templates};
 
 pub(super) const SERVE_KEY: &str = "proxy.serve_config";
 pub(super) const FOLLOW_KEY: &str = "proxy.follow";
@@ -40,6 +40,8 @@ pub struct Sharing {
     pub files: Option<Arc<SharedFiles>>,
     /// At a source, the errors that each follower would report.
     pub obstacles: Vec<ConfigError>,
+    /// After [`ProxySpec::with_copy`], the warnings about the errors despite which the copy applies.
+    pub tolerated: Vec<String>,
     /// At a source, `files` before `removals`.
     pub(super) loaded: Option<Arc<SharedFiles>>,
     /// The proxy's own files of tokens and authorities, if they have lost entries since the load.
@@ -357,9 +359,14 @@ impl ProxySpec {
             return Err(report.into_errors());
         };
         let configs = ConfigFiles::Previous(own.configs.clone());
-        let (values, origins, mut report, _) = merge_layers(&own.sources, &configs, Some(copy));
+        let (values, origins, mut report, _) =
+            merge_layers(&own.sources, &configs, Some(copy), &[]);
         let mut combined = self.clone();
+        let unreplaced = templates::unreplaced(&values);
         let mut check = Checker::new(values, &origins, &mut report, now);
+        for (key, form) in unreplaced {
+            check.placeholder_error(&key, form);
+        }
         check.begin_sharing(Some(copy.clone()));
         (check.named.texts, check.named.is_repeated) = (own.named.clone(), true);
         let read = sections::read_access(&mut check, self);
@@ -372,6 +379,7 @@ impl ProxySpec {
         combined.base.dial_needs_grant |=
             self.dial_needs_grant && !before.is_some_and(|it| it.dial_needs_grant);
         combined.sharing.files = Some(copy.clone());
+        combined.sharing.tolerated = report.tolerate_copy();
         Ok(combined)
     }
 

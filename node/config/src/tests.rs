@@ -19,6 +19,7 @@ mod settings;
 mod sharing;
 mod site_auth;
 mod sites;
+mod unapplied;
 mod views;
 mod warnings;
 

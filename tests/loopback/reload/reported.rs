@@ -8,6 +8,7 @@ use certs::Kind;
 use mesh_harness::binary;
 use mesh_harness::pki::Pki;
 use mesh_harness::ports::free_port;
+use mesh_harness::processes::Fleet;
 use mesh_harness::{Result, probe};
 use node::admin_api::{Agents, ProblemKind, Status};
 
@@ -39,6 +40,36 @@ async fn wait_for_problem(
         Ok(status)
     })
     .await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_agent_starts_despite_a_file_that_checks_and_reloads_refuse() -> Result {
+    const UNREAD: &str = "conf.d/more.yaml is not applied";
+    let fleet = Fleet::new(1, 0)?;
+    let listen = free_port()?;
+    let _proxy = fleet.proxy(0).start()?;
+    fs::create_dir(fleet.dir().join("conf.d"))?;
+    fleet.write("conf.d/more.yaml", "log: {level: debug}")?;
+    let mut agent = fleet
+        .agent("a1", &fleet.addresses())
+        .root("include = 'conf.d'")
+        .listen("admin", listen)
+        .connect()?;
+    ensure!(agent.log().contains(UNREAD), "{}", agent.log());
+    wait_for_problem(listen, Some((ProblemKind::Config, UNREAD))).await?;
+    // `mesh-upgrade` runs the second command.
+    for verb in ["check", "show"] {
+        let (_, errors) = fleet.exits(&["config", verb, "--config", "a1.toml"], 2)?;
+        ensure!(errors.contains(UNREAD), "{errors}");
+    }
+
+    // The agent notices both changes without a signal.
+    fs::remove_file(fleet.dir().join("conf.d/more.yaml"))?;
+    wait_for_problem(listen, None).await?;
+    fleet.write("conf.d/more.json", "{}")?;
+    agent.wait_for_log("the config was not reloaded")?;
+    wait_for_problem(listen, Some((ProblemKind::Config, "more.json is not"))).await?;
+    Ok(())
 }
 
 /// While the deny list cannot be read, the previous one stays in force.

@@ -119,6 +119,16 @@ fn agents_upgrade_without_failed_requests() -> Result {
         );
         assert_installed(&machine, old, "new")?;
     }
+    // The agent would start with this config, but the upgrade does not.
+    machine.must("mkdir /etc/mesh/conf.d && touch /etc/mesh/conf.d/more.yaml")?;
+    machine.must("sed -i '1i include = \"conf.d\"' /etc/mesh/a1.toml")?;
+    let refused = machine.run("mesh-upgrade new")?;
+    let output = format!("{refused:?}");
+    ensure!(
+        !refused.status.success() && output.contains("more.yaml is not applied"),
+        "{output}"
+    );
+    assert_installed(&machine, old, "new")?;
     ensure!(pid == machine.must("systemctl show -P MainPID mesh@a1")?);
 
     machine.must("systemctl stop requests")?;

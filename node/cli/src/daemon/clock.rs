@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use mesh_config::{ConfigFiles, ReplacedCertificates, Resolved, Sources};
+use mesh_config::{Resolved, Sources};
 use mesh_io::throttle::Throttle;
 
 use crate::terminal::error::{CliError, failed, usage};
@@ -21,12 +21,8 @@ pub(super) async fn wait_until_set(sources: &Sources) -> Result<Resolved, CliErr
         let sources = sources.clone();
         #[expect(clippy::disallowed_methods, reason = "the files may be on a slow disk")]
         let read = mesh_io::tasks::spawn_blocking(move || {
-            mesh_config::load_from(
-                &sources,
-                &ConfigFiles::Disk,
-                ReplacedCertificates::default(),
-            )
-            .map_err(|errors| (errors, mesh_config::load_future_agent(&sources).is_some()))
+            mesh_config::load_at_start(&sources)
+                .map_err(|errors| (errors, mesh_config::load_future_agent(&sources).is_some()))
         });
         let (error, needs_only_time) = match read.await.map_err(failed)? {
             Ok(loaded) => return Ok(loaded),

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use mesh_agent::AgentContext;
 use mesh_app::Parts;
 use mesh_app::admin::Readiness;
-use mesh_config::{ConfigFiles, ReplacedCertificates, Resolved, Settings, Sources};
+use mesh_config::{Resolved, Settings, Sources};
 use mesh_io::clock::{CLOCK_INTERVAL, WallClock};
 use tokio::sync::watch;
 
@@ -86,13 +86,7 @@ pub(super) async fn needs_restart(
         }
         let sources = sources.clone();
         #[expect(clippy::disallowed_methods, reason = "the files may be on a slow disk")]
-        let read = mesh_io::tasks::spawn_blocking(move || {
-            reload::read(
-                &sources,
-                &ConfigFiles::Disk,
-                ReplacedCertificates::default(),
-            )
-        });
+        let read = mesh_io::tasks::spawn_blocking(move || reload::read(&sources));
         if let Ok(Ok(loaded)) = read.await.map(|read| read.loaded)
             && loaded.settings.credentials().enrolment().is_some()
         {

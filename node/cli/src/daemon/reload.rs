@@ -17,8 +17,7 @@ use std::time::Duration;
 
 use mesh_app::{ReloadError, ReloadHandle};
 use mesh_config::{
-    AuthFiles, ConfigErrors, ConfigFiles, ConfigTexts, LastRead, ReloadTrigger,
-    ReplacedCertificates, Resolved, Sources,
+    AuthFiles, ConfigErrors, ConfigFiles, ConfigTexts, LastRead, ReloadTrigger, Resolved, Sources,
 };
 use mesh_io::clock::WallClock;
 use mesh_io::disk;
@@ -70,6 +69,8 @@ pub(super) struct Reloader {
     retry: Option<Retry>,
     /// The warnings of the last valid config; they are not logged again.
     warnings: BTreeSet<String>,
+    /// The errors despite which the node starts.
+    tolerated: Option<ConfigErrors>,
 }
 
 /// The parts of the config in force that later reloads need.
@@ -143,11 +144,10 @@ pub(super) struct Update {
     is_complete: bool,
 }
 
-/// Reads the config.
-pub(super) fn read(sources: &Sources, files: &ConfigFiles, replaced: ReplacedCertificates) -> Read {
+/// Reads the config for a start.
+pub(super) fn read(sources: &Sources) -> Read {
     let at = unix_nanos();
-    let (loaded, files) =
-        LastRead::default().repeat(|| mesh_config::load_from(sources, files, replaced));
+    let (loaded, files) = LastRead::default().repeat(|| mesh_config::load_at_start(sources));
     Read { loaded, at, files }
 }
 
@@ -191,12 +191,16 @@ impl Reloader {
             is_partly_applied: false,
             retry: None,
             warnings: loaded.warnings.into_iter().map(|it| it.text).collect(),
+            tolerated: loaded.tolerated,
         })
     }
 
     /// Connects the reloader with the node, after the node has started.
     pub(super) fn attach(&mut self, node: &ReloadHandle) {
         self.renewals = node.renewals().clone();
+        if let Some(errors) = self.tolerated.take() {
+            node.report_tolerated(&errors);
+        }
         self.update_change_check(node, !self.is_partly_applied);
     }
 
@@ -216,6 +220,7 @@ impl Reloader {
                 Some(Ok(loaded)) => {
                     self.is_partly_applied = true;
                     self.retry = None;
+                    self.tolerated = None;
                     self.running = RunningConfig::of(&loaded);
                     return loaded;
                 }

@@ -16,7 +16,7 @@ use std::thread;
 
 use clap::Args;
 use mesh_app::{Bound, Parts, Runtimes};
-use mesh_config::{ConfigFiles, ReplacedCertificates, Resolved, Settings, Sources};
+use mesh_config::{Resolved, Settings, Sources};
 use mesh_link::observe::log::{Log, LogFile};
 use mesh_os::net::origin::NODE_THREAD;
 use mesh_os::signals::Reload;
@@ -79,11 +79,7 @@ fn serve(
         Reload::listen()
             .map_err(|error| CliError::Failed(format!("cannot listen for signals: {error}")))
     })?;
-    let mut read = reload::read(
-        &sources,
-        &ConfigFiles::Disk,
-        ReplacedCertificates::default(),
-    );
+    let mut read = reload::read(&sources);
     let mut awaits_clock = None;
     if read.loaded.is_err()
         && let Some(future) = mesh_config::load_future_agent(&sources)
@@ -109,6 +105,9 @@ fn serve(
     }
     if let Some(default) = &loaded.settings.renewal().default_state {
         tracing::info!(target: LOG_TARGET, path = %default.path.display(), "using the default state directory");
+    }
+    for error in loaded.tolerated.iter().flatten() {
+        tracing::error!(target: LOG_TARGET, %error, "starting despite an error of the config; reloads fail until it is corrected");
     }
     let shards = loaded.settings.quic().shards;
     let threads = Threads::start(shards).map_err(|error| {

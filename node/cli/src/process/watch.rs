@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use mesh_config::{included_files, is_included_name};
+use mesh_config::{is_listed_name, list_included};
 use mesh_io::clock::WallClock;
 use mesh_io::disk;
 use mesh_io::tasks::Blocking;
@@ -152,7 +152,7 @@ impl Scanner {
         let is_watched = |path: &Path| self.files.contains(path);
         is_watched(file)
             || (file.parent().is_some_and(is_watched)
-                && file.file_name().is_some_and(is_included_name))
+                && file.file_name().is_some_and(is_listed_name))
     }
 
     fn scan(mut self) -> Scan {
@@ -470,7 +470,8 @@ fn examine(path: &Path) -> (Option<FileVersion>, Vec<PathBuf>) {
     if status.is_directory {
         // The times of a directory also change with temporary files.
         (status.size, status.modified, status.changed) = (0, 0, 0);
-        files = included_files(path).unwrap_or_default();
+        let listing = list_included(path).unwrap_or_default();
+        files = [listing.included, listing.unread].concat();
     }
     let version = FileVersion {
         status,

@@ -102,6 +102,25 @@ fn clients_read_both_kinds_of_token_files() {
 }
 
 #[test]
+fn a_placeholder_is_no_token() {
+    for line in [
+        "ci:${TOKEN:-0123456789abcdef}",
+        "ci: {{ token }}",
+        "ci:$MESH_DEPLOY_TOKEN",
+        "${MESH_DEPLOY_TOKENS}",
+    ] {
+        let text = format!("# ${{COMMENT}}\n{line}\r\nann:{B}\n");
+        let shown = TokenTable::from_text(&text).unwrap_err().to_string();
+        assert!(
+            shown.starts_with("line 2: the line has a placeholder"),
+            "{shown}"
+        );
+        assert!(!shown.contains(A) && !shown.contains('\n'), "{shown}");
+        assert!(presented(line).unwrap_err().what.contains("placeholder"));
+    }
+}
+
+#[test]
 fn files_without_tokens_match_nothing() {
     for text in ["", "# none yet\n"] {
         let table = TokenTable::from_text(text).unwrap();

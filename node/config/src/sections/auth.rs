@@ -14,7 +14,7 @@ use super::login::{LoginService, parse_field_name, parse_url};
 use super::site_auth::SsoAuth;
 use crate::checker::Checker;
 use crate::declare::section;
-use crate::secret::{TOKENS_FILE_BYTES_MAX, TokenTable, quoted_lines};
+use crate::secret::{TOKENS_FILE_BYTES_MAX, TokenTable, placeholder_faults, quoted_lines};
 use crate::values::{flag, path, string};
 
 pub(super) const AUTH_FORMS: &str =
@@ -277,7 +277,11 @@ pub(super) fn load_tokens(
 fn read_tokens(check: &mut Checker<'_>, key: &str, path: &Path) -> Option<Arc<TokenTable>> {
     let text = check.read_text(key, path, TOKENS_FILE_BYTES_MAX as u64)?;
     check.warn_if_readable(key, path);
-    match TokenTable::from_text(&text) {
+    for fault in placeholder_faults(&text) {
+        let what = format!("{}:{}: {}", path.display(), fault.line, fault.what);
+        check.tolerable_error(key, what, &fault.remedy);
+    }
+    match TokenTable::without_placeholders(&text) {
         Ok(mut table) => {
             table.file = Some(path.to_owned());
             let path = path.display();

@@ -350,6 +350,7 @@ pub(super) fn secret_file() -> Setting<SecretFile> {
             let what = format!("{} does not have exactly one line", path.display());
             return check.reject(key, what, "write only the secret into it");
         }
+        check.check_secret(key, &path, secret);
         Some(SecretFile(secret.to_owned()))
     })
 }

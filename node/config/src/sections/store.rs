@@ -5,6 +5,8 @@ use std::path::PathBuf;
 use super::proxy::ProxySection;
 use crate::checker::Checker;
 use crate::declare::section;
+use crate::http_proxy::PASSWORD_FILE_BYTES_MAX;
+use crate::input;
 use crate::store_url::{EtcdUrl, Password, StoreUrl};
 use crate::values::string;
 
@@ -60,7 +62,16 @@ fn parse_url(check: &mut Checker<'_>, key: &str, text: &str) -> Option<StoreUrl>
             "this build of node does not support etcd",
             "use a build with `--features etcd`, or write redb:PATH",
         ),
-        Ok(StoreUrl::Etcd(url)) => Some(StoreUrl::Etcd(resolve_files(check, url))),
+        Ok(StoreUrl::Etcd(url)) => {
+            let url = resolve_files(check, url);
+            // The store reports a file that it cannot read.
+            if let Password::File(path) = &url.password
+                && let Ok(password) = input::read_text(path, PASSWORD_FILE_BYTES_MAX)
+            {
+                check.check_secret(key, path, &password);
+            }
+            Some(StoreUrl::Etcd(url))
+        }
         Ok(url) => Some(url),
         Err(error) => {
             for fault in error.diagnoses() {

@@ -1,4 +1,4 @@
-//! Configs that programs write: YAML, JSON, numbers with a fraction, placeholders, and checks without the named files.
+//! Configs that programs write: YAML, JSON, numbers with a fraction, and checks without the named files.
 
 use super::sites::Files;
 use crate::{ConfigErrors, Resolved, Sources, check_without_files, resolve};
@@ -178,22 +178,6 @@ fn an_integer_may_have_a_fraction_of_zero() {
         let generation = shown.and_then(|shown| shown["config"]["proxy"]["generation"].as_u64());
         assert_eq!(generation, expected, "{number}");
     }
-}
-
-#[test]
-fn a_placeholder_causes_a_warning_without_the_rest_of_its_value() {
-    let files = Files::new();
-    let text = "ingress = [{ kind = 'sites', listen = '127.0.0.1:1' }]\n\
-        [[site]]\nname = 'a.test'\nagent = 'a1'\ntarget = 'service:web'\n\
-        request_headers = { Authorization = 'secret ${TOKEN}' }";
-    let warnings = files.load("proxy", text, &[]).unwrap().warnings;
-    let [warning] = &warnings[..] else {
-        panic!("{warnings:?}")
-    };
-    let expected =
-        "node.toml:7: site[0].request_headers.Authorization: contains \"${TOKEN}\", which";
-    assert!(warning.text.contains(expected), "{warning}");
-    assert!(!warning.text.contains("secret"), "{warning}");
 }
 
 #[test]

@@ -149,6 +149,46 @@ fn a_follower_publishes_no_protected_site_of_a_snapshot() {
 }
 
 #[test]
+fn a_follower_applies_a_copy_with_placeholders_without_those_tokens() {
+    let site = "[[site]]\nname = 'a.test'\nagent = 'a1'\ntarget = 'service:web'\nrequest_headers.X-Key = '${KEY}'";
+    let tokens = "ann:0123456789abcdef\nci:${MESH_DEPLOY_TOKEN}\n";
+    let copy = Arc::new(SharedFiles {
+        configs: vec!["a.toml".into()],
+        texts: [
+            ("a.toml".into(), with_tokens("web.tokens") + site),
+            ("web.tokens".into(), tokens.into()),
+        ]
+        .into(),
+        ..SharedFiles::default()
+    });
+    let received = follow("", &copy).unwrap();
+    let warnings = received.sharing.tolerated.join("\n");
+    for part in [
+        "X-Key: has a placeholder",
+        "web.tokens:2: ",
+        "at the source",
+    ] {
+        assert!(warnings.contains(part), "{warnings}");
+    }
+
+    let files = Files::new();
+    fs::create_dir(files.0.path().join("state")).unwrap();
+    let saved = SavedSnapshot {
+        copy: Some(copy),
+        ..SavedSnapshot::default()
+    };
+    files.write(
+        "state/snapshot.json",
+        &serde_json::to_string(&saved).unwrap(),
+    );
+    for follower in [received, load(&files, FOLLOWER).unwrap()] {
+        let tokens = follower.ingresses[0].auth.tokens().unwrap();
+        assert!(tokens.matches(b"0123456789abcdef").is_some());
+        assert!(tokens.matches(b"${MESH_DEPLOY_TOKEN}").is_none());
+    }
+}
+
+#[test]
 fn only_the_files_that_shared_ones_name_travel() {
     let files = with_shared();
     files.write("shared/admin.tokens", "root:0123456789abcdef");

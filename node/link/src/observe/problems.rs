@@ -58,6 +58,8 @@ const NAMES_MAX: usize = 10;
 pub struct Rejection {
     kind: KnownKind,
     reason: String,
+    /// The node has started with this config, so there is no previous one.
+    is_at_start: bool,
 }
 
 impl Rejection {
@@ -76,6 +78,15 @@ impl Rejection {
         }
     }
 
+    /// For the errors despite which an agent has started.
+    pub fn at_start(errors: &ConfigErrors) -> Self {
+        let all: Vec<String> = errors.iter().map(ToString::to_string).collect();
+        Self {
+            is_at_start: true,
+            ..Self::new(KnownKind::Config, &all)
+        }
+    }
+
     /// For a valid config that the running node cannot use.
     pub fn from_message(reason: String) -> Self {
         Self::new(KnownKind::Config, &[reason])
@@ -86,7 +97,11 @@ impl Rejection {
         if let more @ 1.. = errors.len().saturating_sub(ERRORS_MAX) {
             reason += &format!("; and {more} more");
         }
-        Self { kind, reason }
+        Self {
+            kind,
+            reason,
+            is_at_start: false,
+        }
     }
 
     pub fn reason(&self) -> &str {
@@ -108,6 +123,11 @@ impl Rejection {
                 ),
                 "correct the file that tls.deny names: until then, identities that were added to it are not denied unless their lines can be read",
             )
+        } else if self.is_at_start {
+            (
+                format!("the agent started at {since} despite errors of its config: {reason}"),
+                "correct them (`mesh config check` lists all errors): until then, the agent rejects each reload",
+            )
         } else {
             (
                 format!(
@@ -115,7 +135,7 @@ impl Rejection {
                 ),
                 "correct it (`mesh config check` lists all errors): \
                  until then, only new entries of tls.deny and removals from tokens_file and client_ca take effect, \
-                 and the node would not start again",
+                 and the node may not start again",
             )
         };
         Problem::new(self.kind, what, remedy.into())

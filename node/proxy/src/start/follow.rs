@@ -122,6 +122,9 @@ impl ProxyReload {
         };
         let mut new =
             combined.map_err(|errors| Rejection::from_errors(&errors).reason().to_owned())?;
+        for warning in &new.sharing.tolerated {
+            tracing::warn!(target: LOG_TARGET, "{warning}");
+        }
         // These can change without a reload.
         let running = self.settings.config();
         new.base.common.credentials = running.common.credentials.clone();

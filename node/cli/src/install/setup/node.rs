@@ -234,7 +234,9 @@ pub(super) fn find_config(
 
 /// Returns the main configs of all nodes with the role.
 pub(super) fn configs(host: &Host, role: &str) -> Vec<PathBuf> {
-    let mut files = mesh_config::included_files(&host.config_dir).unwrap_or_default();
+    let mut files = mesh_config::list_included(&host.config_dir)
+        .unwrap_or_default()
+        .included;
     let line_of_setup = format!("role = \"{role}\"");
     files.retain(|file| {
         let text = read(file).unwrap_or_default();

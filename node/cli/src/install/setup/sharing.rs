@@ -5,7 +5,7 @@ use std::path::Path;
 use clap::Args;
 use mesh_config::api::admin_api::SharedConfig;
 use mesh_config::snapshot::SavedSnapshot;
-use mesh_config::{ConfigFiles, ProxySpec, ReloadPlan, included_files, is_included_name};
+use mesh_config::{ConfigFiles, ProxySpec, ReloadPlan, is_included_name, list_included};
 use mesh_io::message::has_pem_key;
 use mesh_proto::name::NodeName;
 use mesh_proxy::ProxyHistory;
@@ -194,7 +194,7 @@ fn check_copy(
             "has rejected the latest config",
             "its earlier copy".to_owned(),
         ),
-        None if included_files(directory).is_ok_and(|it| !it.is_empty()) => {
+        None if list_included(directory).is_ok_and(|it| !it.included.is_empty()) => {
             ("has no copy of the config", directory.display().to_string())
         }
         None => {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use mesh_config::is_included_name;
+use mesh_config::is_listed_name;
 use mesh_io::disk;
 use mesh_io::tasks::Tasks;
 use mesh_os::changes::{self, Event, EventKind, EventQueue, Scope, WatchId, Watches};
@@ -214,7 +214,7 @@ impl WatchState {
 /// Whether an event of the entry `name` matters; `None` is the watched file or directory itself.
 fn concerns(interest: &Interest, name: Option<&OsStr>) -> bool {
     name.is_none_or(|name| {
-        interest.names.contains(name) || (interest.is_read && is_included_name(name))
+        interest.names.contains(name) || (interest.is_read && is_listed_name(name))
     })
 }
 
