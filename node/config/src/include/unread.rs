@@ -65,9 +65,18 @@ fn is_config(file: &Path) -> bool {
     match file.file_name().map(NameKind::of) {
         // A directory can have such a name too.
         Some(NameKind::OtherConfig) => !input::metadata(file).is_ok_and(|found| found.is_dir()),
-        Some(NameKind::Ambiguous) => input::read_config(file).is_ok_and(|text| has_keys(&text)),
+        Some(NameKind::Ambiguous) => {
+            input::read_config(file).is_ok_and(|text| looks_like_config(&text))
+        }
         Some(NameKind::Included | NameKind::Unrelated) | None => false,
     }
+}
+
+/// Its first line also identifies a config with a syntax error, but not a README with an example.
+fn looks_like_config(text: &str) -> bool {
+    let mut lines = text.lines().map(str::trim);
+    let first = lines.find(|line| !line.is_empty() && !line.starts_with(['#', '`']));
+    first.is_some_and(has_keys) || has_keys(text)
 }
 
 fn has_keys(text: &str) -> bool {

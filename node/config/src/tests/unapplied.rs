@@ -45,7 +45,7 @@ fn a_config_that_a_directory_does_not_read_is_an_error() {
         let file = format!("conf.d/{name}");
         files.write(&file, CONFIG);
         let error = error_of(&files, "proxy", "include = 'conf.d'");
-        let expected = format!("node.toml:2: include: {file} is not applied");
+        let expected = format!("node.toml: include: {file} is not applied");
         assert!(error.starts_with(&expected), "{error}");
         assert!(error.contains("name the file itself"), "{error}");
         let sources = files.sources("proxy", "include = 'conf.d'", &[]);
@@ -57,6 +57,8 @@ fn a_config_that_a_directory_does_not_read_is_an_error() {
         assert_eq!(loaded.settings.log().filter, "debug");
         fs::remove_file(files.0.path().join(file)).unwrap();
     }
+    files.write("conf.d/b.conf", "# with a typo\n[log]\nlevel = debug");
+    assert!(error_of(&files, "proxy", "include = 'conf.d'").contains("b.conf is not applied"));
 }
 
 #[test]
@@ -84,7 +86,7 @@ fn leftovers_and_files_in_use_are_no_errors() {
     ] {
         files.write(&format!("conf.d/{name}"), CONFIG);
     }
-    files.write("conf.d/README", "One file for each service.");
+    files.write("conf.d/README", "One file for each service:\n[[service]]");
     files.write("conf.d/nginx.conf", "worker_processes 1;");
     let app = files.0.path().join("conf.d/app.yaml");
     let text = format!(
