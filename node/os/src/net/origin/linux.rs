@@ -1,7 +1,7 @@
 //! Abstract socket names, and the tables of sockets and processes in `/proc`.
 
 use std::fs::File;
-use std::io::{self, BufRead as _, BufReader, ErrorKind};
+use std::io::{self, BufRead as _, BufReader, ErrorKind, Write as _};
 use std::net::SocketAddr;
 use std::os::fd::AsFd as _;
 use std::os::linux::net::SocketAddrExt as _;
@@ -32,8 +32,16 @@ const PATH_BYTES_MAX: usize = 90;
 /// Holds an abstract name. The names are protocol between the nodes of a host.
 pub(super) type Name = UnixDatagram;
 
-fn tcp_listener_name(server: SocketAddr) -> Vec<u8> {
-    format!("mesh/admin/{}", canonical(server)).into()
+/// Calls `use_name` with the name of a listener. It does not allocate, because each dial to loopback calls it.
+fn with_tcp_listener_name<T>(
+    server: SocketAddr,
+    use_name: impl FnOnce(&[u8]) -> io::Result<T>,
+) -> io::Result<T> {
+    let mut buffer = [0; PATH_BYTES_MAX];
+    let mut rest = &mut buffer[..];
+    write!(rest, "mesh/admin/{}", canonical(server))?;
+    let length = PATH_BYTES_MAX - rest.len();
+    use_name(&buffer[..length])
 }
 
 fn unix_listener_name(path: &Path) -> Vec<u8> {
@@ -80,7 +88,7 @@ fn is_announced(name: &[u8]) -> io::Result<bool> {
 }
 
 pub(super) fn announce_tcp(server: SocketAddr) -> Option<Name> {
-    hold(&tcp_listener_name(server)).ok()
+    with_tcp_listener_name(server, hold).ok()
 }
 
 pub(super) fn announce_unix(path: &Path) -> Option<Name> {
@@ -88,7 +96,7 @@ pub(super) fn announce_unix(path: &Path) -> Option<Name> {
 }
 
 pub(super) fn mark_tcp(stream: &TcpStream, server: SocketAddr) -> io::Result<Option<Name>> {
-    if !is_announced(&tcp_listener_name(server))? {
+    if !with_tcp_listener_name(server, is_announced)? {
         return Ok(None);
     }
     match hold(&mark_name(stream.local_addr()?, server)) {
