@@ -208,6 +208,7 @@ pub(crate) async fn bind(config: &CommonSpec, runtime: &Handle) -> Result<Listen
     Ok(Listeners {
         metrics: bind_metrics(config.metrics.as_ref())?,
         admin: bind_admin(&control.admin.settings.now())?,
+        default_socket: None,
         control,
     })
 }
