@@ -6,7 +6,10 @@ const WHO: &str = r#"who = ["a", "b"]"#;
 const TARGETS: &str = r#"targets = ["unix:/\"], é = [\\"]"#;
 
 fn missing_grant(cause: &str) -> Diagnosis {
-    Diagnosis::new(cause, Remedy::grant(vec![WHO.into(), TARGETS.into()]))
+    Diagnosis::new(
+        cause,
+        Remedy::grants([vec![WHO.into(), TARGETS.into()]].into_iter()),
+    )
 }
 
 #[test]
@@ -92,4 +95,14 @@ fn a_target_that_another_node_quotes_gives_no_advice() {
     let message = format!("the agent a1 does not allow {target}; add a rule");
     let shown = received::diagnosis(&message).context(&format!("cannot reach {target}"));
     assert_eq!(shown.remedy(), None);
+}
+
+#[test]
+fn several_grants_are_read_back_as_separate_sections() {
+    let grants = [vec![WHO.into(), TARGETS.into()], vec![WHO.into()]];
+    let mut sent = Diagnosis::new("refused", Remedy::grants(grants.into_iter()));
+    sent.add_clause("then try again");
+    let read = received::diagnosis(&sent.to_string());
+    assert_eq!(read, sent);
+    assert_eq!(read.to_lines().matches("\n    [[grant]]\n").count(), 2);
 }
