@@ -130,7 +130,7 @@ async fn ingresses_are_added_and_removed() -> Result {
     let with = |tcp| format!("{base}{}", port(tcp, echo.addr));
     let mut p1 = Reloading::start(&pki, Kind::Proxy, "p1", &with(first), &[])?;
     let a1 = Reloading::start(&pki, Kind::Agent, "a1", &agent(&[quic], &echo.rule()), &[])?;
-    let mut connection = EchoConnection::connect(first).await?;
+    let connection = EchoConnection::connect(first).await?;
     let mut kept = http::Client::connect(http).await?;
     // The agent does not allow this target, so the response is 403.
     let get = || ::http::Request::get("/client/a1/http/127.0.0.1:1/").body(Full::default());

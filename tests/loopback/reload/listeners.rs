@@ -115,7 +115,7 @@ async fn another_kind_takes_the_port_and_ends_its_connections() -> Result {
     let tcp = proxy(quic, free_port()?) + &port(listen, echo.addr);
     let p1 = Reloading::start(&pki, Kind::Proxy, "p1", &tcp, &[])?;
     let _a1 = Reloading::start(&pki, Kind::Agent, "a1", &agent(&[quic], &echo.rule()), &[])?;
-    let mut connection = EchoConnection::connect(listen).await?;
+    let connection = EchoConnection::connect(listen).await?;
     reload(&p1, &proxy(quic, listen))?;
     connection.expect_reset().await?;
     let response = http::raw(listen, HEALTH).await?;
@@ -152,7 +152,7 @@ async fn the_listener_of_a_service_ends_the_connections_that_it_no_longer_accept
         )
     };
     let a1 = Reloading::start(&pki, Kind::Agent, "a1", &config(all), &[])?;
-    let mut stranger = EchoConnection::connect(outer).await?;
+    let stranger = EchoConnection::connect(outer).await?;
     let mut local = EchoConnection::connect(inner).await?;
     reload(&a1, &config(inner))?;
     stranger.expect_reset().await?;

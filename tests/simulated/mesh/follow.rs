@@ -366,7 +366,7 @@ fn a_forwarded_stream_outlasts_a_moved_port_but_not_its_grant() -> Result {
     run(
         "a_forwarded_stream_outlasts_a_moved_port_but_not_its_grant",
         async |world| {
-            let mut hosts = Hosts::start(world, 2).await?;
+            let hosts = Hosts::start(world, 2).await?;
 
             let (agent, echo) = connected_agent_at(hosts.world, hosts.proxies[0]).await?;
             let port = |target: &str, granted: &str| {
