@@ -103,7 +103,10 @@ impl Way {
         let (address, access) = (self.address, format!("{auth}\n{keys}\n"));
         let ingress = |kind| format!("[[ingress]]\nkind = '{kind}'\nlisten = '{address}'\n{tls}\n");
         let backend = format!("agent = 'a1'\ntarget = '{}'\n", target.tcp.addr);
-        let site = format!("[[site]]\nname = '{}'\n{backend}", self.host());
+        let site = format!(
+            "[[site]]\nname = '{}'\ningresses = ['{address}']\n{backend}",
+            self.host()
+        );
         match self.listener {
             Listener::Http => ingress("http") + &access,
             Listener::Sites => ingress("sites") + &access + &site,
