@@ -2,7 +2,7 @@
 
 use mesh_proto::{Principal, PrincipalPattern};
 
-use super::sites::{Files, TLS, TOKENS, ingress, site};
+use super::sites::{Files, TLS, TOKENS, ingress};
 use crate::{IngressProtocol, UdpSpec};
 
 /// An ingress to `a1` that may listen on any address.
