@@ -425,6 +425,47 @@ fn growing_file_is_followed_through_a_rotation() -> Result {
 }
 
 #[test]
+fn mapped_pages_are_not_appended() -> Result {
+    let office = office("")?;
+    let script = r#"python3 -c "
+import mmap
+file = open('dir/file', 'a+b', buffering=0)
+mapped = mmap.mmap(file.fileno(), 0)
+mapped[:3] = b'CON'
+mapped.flush()
+file.write(b'more')""#;
+    office.laptop.sh(DEV, &writing(script))?;
+    assert_eq!(
+        office.remote.sh(ROOT, "cat /srv/data/dir/file")?,
+        "CONtent\nmore"
+    );
+    Ok(())
+}
+
+#[test]
+fn moved_link_cannot_leave_the_volume() -> Result {
+    let office = office("ln -s ../dir/file dir/link")?;
+    let script = "cat dir/link; mv dir/link .; readlink link || echo refused";
+    assert_eq!(office.laptop.sh(DEV, &writing(script))?, "content\nrefused");
+    Ok(())
+}
+
+#[test]
+fn killed_session_unmounts_a_volume_in_its_path() -> Result {
+    let office = office("")?;
+    let laptop = &office.laptop;
+    laptop.sh(ROOT, "mkdir -p /run/mount")?;
+    let start = "env PATH=/home/dev/m/bin:$PATH mesh session start a1/web";
+    let mut session = laptop.start(DEV, start, "isolation: ")?;
+    laptop.sh(DEV, "mesh session mount data m; cat m/dir/file")?;
+    session.signal("KILL")?;
+    session.wait()?;
+    let script = "unmounted() { ! grep -q ^mesh-data /proc/mounts; }; eventually unmounted";
+    laptop.sh(DEV, script)?;
+    Ok(())
+}
+
+#[test]
 fn programs_share_the_locks_of_an_open_file() -> Result {
     let office = office("")?;
     let script =

@@ -162,11 +162,11 @@ impl SftpClient {
         let client = self.clone();
         async move {
             let before = before.attributes().await;
-            let is_readable = flags.contains(OpenFlags::READ);
-            let file = opened.file(client, is_readable).await?;
-            // `FSTAT` needs the handle, and so a second round trip.
+            let file = opened.file(client, flags).await?;
+            // `FSTAT` needs the handle, and so a second round trip. Equal ids are not enough here: the version after
+            // the opened one often gets the id of the one before it.
             let attributes = match (before, after.attributes().await) {
-                (Ok(before), Ok(after)) if after.is_same_file(&before, &before) => after,
+                (Ok(before), Ok(after)) if after == before => after,
                 (Err(_), Ok(after)) if flags.contains(OpenFlags::CREATE) => after,
                 (_, Ok(after)) if after.size == 0 && flags.contains(OpenFlags::TRUNCATE) => after,
                 _ => file.stat().attributes().await?,
@@ -180,7 +180,7 @@ impl SftpClient {
         path: String,
     ) -> impl Future<Output = Result<RemoteFile>> + use<> {
         self.send(|id| Packet::OpenDir(sftp::OpenDir { id, path }))
-            .file(self.clone(), false)
+            .file(self.clone(), OpenFlags::empty())
     }
 }
 
@@ -229,14 +229,15 @@ impl Response {
         Ok(name.files.pop().ok_or(Errno::EIO)?.filename.into())
     }
 
-    async fn file(self, client: Arc<SftpClient>, is_readable: bool) -> Result<RemoteFile> {
+    async fn file(self, client: Arc<SftpClient>, flags: OpenFlags) -> Result<RemoteFile> {
         let Packet::Handle(opened) = self.packet().await? else {
             return Err(Errno::EIO);
         };
         Ok(RemoteFile {
             client,
             handle: opened.handle,
-            is_readable,
+            is_readable: flags.contains(OpenFlags::READ),
+            appends: flags.contains(OpenFlags::APPEND),
         })
     }
 
@@ -277,6 +278,8 @@ pub(super) struct RemoteFile {
     client: Arc<SftpClient>,
     handle: String,
     pub(super) is_readable: bool,
+    /// Whether the agent ignores the offset of a write.
+    pub(super) appends: bool,
 }
 
 impl RemoteFile {
@@ -352,5 +355,38 @@ impl Drop for RemoteFile {
         let handle = std::mem::take(&mut self.handle);
         self.client
             .send(|id| Packet::Close(sftp::Close { id, handle }));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use mesh_config::api::sftp::set_file_id;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn reused_id_does_not_describe_the_opened_version() {
+        let client = SftpClient::new();
+        let respond = |packet: Packet| {
+            let mut bytes = BytesMut::from(encode(packet));
+            let response = RawPacket::split_from(&mut bytes).unwrap().unwrap();
+            let waiting = client.requests.lock().waiting.remove(&response.id);
+            assert!(waiting.unwrap().send(response).is_ok());
+        };
+        let describe = |id: u32, file_id: u64, size: u64| {
+            let mut attrs = with_mode(Some(nix::libc::S_IFREG));
+            attrs.size = Some(size);
+            set_file_id(&mut attrs, file_id);
+            respond(Packet::Attrs(sftp::Attrs { id, attrs }));
+        };
+        let opening = client.open("/file", OpenFlags::READ, None);
+        describe(4, 7, 100);
+        let handle = "1".to_owned();
+        respond(Packet::Handle(sftp::Handle { id: 5, handle }));
+        describe(6, 7, 300);
+        let mut opening = std::pin::pin!(opening);
+        assert!(futures_util::FutureExt::now_or_never(&mut opening).is_none());
+        describe(7, 8, 200);
+        assert_eq!(opening.await.unwrap().1.size, 200);
     }
 }

@@ -164,6 +164,12 @@ impl FileSystem {
             .ok_or(error)
     }
 
+    /// Opens the version of an open inode again, for writes at their offsets.
+    pub(super) async fn reopen_to_overwrite(&self, ino: INodeNo) -> Result<OpenFile> {
+        self.open_current(ino, OpenFlags::WRITE, false, &mut None)
+            .await
+    }
+
     /// Returns whether the thread was in its second attempt to open a file.
     pub(super) fn end_retry(&self, pid: u32) -> bool {
         let since = self.retrying.lock().remove(&pid);

@@ -352,10 +352,15 @@ impl AsyncFilesystem for FuseVolume {
         offset: u64,
         data: WriteData,
         _: WriteFlags,
-        _: OpenFlags,
+        flags: OpenFlags,
         _: Option<LockOwner>,
     ) -> Result<u32> {
-        let result = self.file(handle)?.write(offset, &data).await;
+        let mut file = self.file(handle)?;
+        // The kernel writes mapped pages through any open file, and a program can remove `O_APPEND`.
+        if file.remote.appends && flags.0 & libc::O_APPEND == 0 {
+            file = Arc::new(self.system.reopen_to_overwrite(ino).await?);
+        }
+        let result = file.write(offset, &data).await;
         self.system.inodes.lock().record_change(ino);
         result.map(|()| data.len() as u32)
     }

@@ -34,6 +34,8 @@ pub(super) struct Inodes {
     listings: HashMap<INodeNo, Cached<Listing>>,
     /// Cached values from before this time have expired.
     valid_from: Instant,
+    /// The time of the last rename. A link's target depends on its path, and may leave the volume from another one.
+    renamed_at: Instant,
     last_number: u64,
 }
 
@@ -103,6 +105,7 @@ impl Inodes {
             bound: HashSet::new(),
             listings: HashMap::new(),
             valid_from: Instant::now(),
+            renamed_at: Instant::now(),
             last_number: INodeNo::ROOT.0,
         }
     }
@@ -249,7 +252,8 @@ impl Inodes {
 
     pub(super) fn link_target(&self, ino: INodeNo) -> Option<PathBuf> {
         let cached = self.inodes.get(&ino)?.link_target.as_ref()?;
-        self.fresh(cached).cloned()
+        let is_in_place = cached.at > self.renamed_at;
+        self.fresh(cached).filter(|_| is_in_place).cloned()
     }
 
     pub(super) fn set_link_target(&mut self, ino: INodeNo, target: PathBuf) {
@@ -329,6 +333,7 @@ impl Inodes {
     }
 
     pub(super) fn rename(&mut self, old: (INodeNo, &str), new: (INodeNo, &str)) {
+        self.renamed_at = Instant::now();
         let moved = self.remove(old.0, old.1);
         let (parent, name) = new;
         self.remove(parent, name);

@@ -31,6 +31,12 @@ const DEVICE: &str = "/dev/fuse";
 /// The path of fusermount3, found before the first mount, because `PATH` may lead into a volume.
 static FUSERMOUNT: OnceLock<Option<PathBuf>> = OnceLock::new();
 
+fn fusermount() -> Option<&'static Path> {
+    FUSERMOUNT
+        .get_or_init(|| find_program("fusermount3"))
+        .as_deref()
+}
+
 /// Returns what this host lacks for volumes, with the remedy.
 pub(crate) fn problem() -> Option<String> {
     let error = File::options().read(true).write(true).open(DEVICE).err()?;
@@ -51,7 +57,7 @@ pub(super) fn spawn(
     join: Option<u32>,
     log: &Path,
 ) -> Result<(Child, UnixStream)> {
-    FUSERMOUNT.get_or_init(|| find_program("fusermount3"));
+    fusermount();
     let (near, far) = std::os::unix::net::UnixStream::pair()?;
     near.set_nonblocking(true)?;
     let child = processes::hidden_verb("serve-volume")?
@@ -86,10 +92,7 @@ pub(crate) async fn unmount(path: &Path, source: &str) -> io::Result<()> {
     {
         return Ok(());
     }
-    let program = FUSERMOUNT
-        .get()
-        .map_or_else(|| find_program("fusermount3"), Clone::clone)
-        .ok_or_else(|| io::Error::other("fusermount3 is not installed"))?;
+    let program = fusermount().ok_or_else(|| io::Error::other("fusermount3 is not installed"))?;
     let output = Command::new(program).arg("-uz").arg(path).output().await?;
     if is_mounted(source)? {
         return Err(io::Error::other(
@@ -123,7 +126,9 @@ impl ServeVolume {
     /// Serves the mount until it is removed, or the session has ended. The runtime must have one thread.
     pub async fn run(&self) -> Result<()> {
         let is_outside = self.parent.join.is_none();
+        // A search after the mount could wait for this thread.
         if is_outside
+            && fusermount().is_none()
             && !Uid::effective().is_root()
             && let Some(problem) = missing_program("fusermount3", "fuse3")
         {
