@@ -152,7 +152,8 @@ fn directories_and_shared_config_have_only_toml() {
             format!("{head}include: {include}\nproxy: {{serve_config: shared, state_dir: s}}");
         load(&files, "n.yaml", &text)
     };
-    assert_eq!(main("shared").unwrap().texts.len(), 1);
+    let shown = main("shared").unwrap_err().to_string();
+    assert!(shown.contains("a.yaml is not applied"), "{shown}");
     let shown = main("[shared, shared/a.yaml]").unwrap_err().to_string();
     assert!(
         shown.contains("a.yaml is YAML, but followers read only TOML"),

@@ -56,7 +56,7 @@ const BASES: [(&str, &str); 19] = [
     (
         AGENT,
         "[sso]\nissuer = 'https://a.test'\nclient_id = 'a'\ndomain = 'a.test'\nproxies = 'p1:7443'
-        web_client_id = 'b'\nweb_client_secret_file = 'error.html'
+        web_client_id = 'b'\nweb_client_secret_file = 'secret.txt'
         group = [{ name = 'a', claims = { a = 'b' } }]
         workload = [{ name = 'a', issuer = 'https://a.test', claims = { a = 'b' } }]",
     ),
@@ -343,6 +343,7 @@ fn write_files(files: &Files) {
     files.write("agents.txt", "a1");
     let ssh_ca = certs::ssh::SshKey::generate().unwrap();
     files.write("ssh-ca.key", &ssh_ca.to_text().unwrap());
+    files.write("secret.txt", "0123456789abcdef");
     files.write("error.html", "{{status}}");
     files.write(
         "keys.json",
