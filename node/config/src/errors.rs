@@ -178,6 +178,8 @@ pub enum WarningKind {
     SsoBypass,
     /// An application has the host name of `login_url`.
     SharedLoginHost,
+    /// Clients that choose their target have no grant, or another grant must be added together with theirs.
+    MissingGrant,
     Other,
 }
 

@@ -14,7 +14,7 @@ use mesh_proto::site::SiteTable;
 use super::entrances::entrances;
 use super::{Credential, Entrance};
 use crate::checker::Checker;
-use crate::{IngressSpec, KnownClusters, ProxySpec, Site};
+use crate::{IngressSpec, KnownClusters, ProxySpec, Site, WarningKind};
 
 /// The most entries in a list of a suggested grant, so that the grant fits into a warning.
 const PATTERNS_MAX: usize = 8;
@@ -52,6 +52,7 @@ impl<'a> Published<'a> {
             return;
         };
         let first_key = self.key_of(*first);
+        let mut warn = |key: &str, text: &str| check.warn_of(WarningKind::MissingGrant, key, text);
         for (entrance, grant) in missing.iter().take(WARNINGS_MAX) {
             let clients = match entrance.site() {
                 Some(site) => format!("the visitors of {}", site.label),
@@ -59,11 +60,11 @@ impl<'a> Published<'a> {
             };
             let remedy = grant.to_remedy();
             let text = format!("{clients} choose their target, and have no grant; {remedy}");
-            check.warn(&self.key_of(*entrance), &text);
+            warn(&self.key_of(*entrance), &text);
         }
         if let further @ 1.. = missing.len().saturating_sub(WARNINGS_MAX) {
             let text = format!("{further} more grants are missing: `mesh sites` shows where");
-            check.warn(&first_key, &text);
+            warn(&first_key, &text);
         }
         if !policy.has_default_dial() {
             return;
@@ -75,13 +76,13 @@ impl<'a> Published<'a> {
                 "the first grant for an ingress closes the other sites and ports; to keep them open, also add to \
                  the config of every proxy: [[grant]] {grant}"
             );
-            check.warn(&first_key, &text);
+            warn(&first_key, &text);
         }
         if let further @ 1.. = replacements.len().saturating_sub(WARNINGS_MAX) {
             let text = format!(
                 "the other sites and ports then need {further} more grants: `mesh access anyone` lists their targets"
             );
-            check.warn(&first_key, &text);
+            warn(&first_key, &text);
         }
     }
 

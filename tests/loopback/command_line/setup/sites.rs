@@ -73,6 +73,30 @@ fn every_command_names_the_open_ways_to_a_protected_target() -> Result {
 }
 
 #[test]
+fn a_site_whose_visitors_choose_names_the_grants_that_it_needs() -> Result {
+    const MISSING: &str = "choose their target, and have no grant";
+    let temporary = tempfile::tempdir()?;
+    let dir = temporary.path();
+    set_up_proxy(dir)?;
+    let main = dir.join("first/proxy-1.toml");
+    let with_default = fs::read_to_string(&main)?.replace("dial_needs_grant = true", "");
+    fs::write(&main, with_default)?;
+    let fixed = "setup site a.localhost --agent a1 --target service:web --dir first";
+    expect(dir, fixed, 0, "wrote")?;
+
+    let chosen = "setup site *.b.localhost --agent a1 --target service:b-{} --dir first";
+    let output = expect(dir, chosen, 0, MISSING)?;
+    for target in ["service:b-*", "service:web"] {
+        let targets = format!("targets = [\"{target}\"]");
+        assert!(output.contains(&targets), "{output}");
+    }
+
+    let other = "setup user bob --agent a1 --dir first --dry-run";
+    assert!(!expect(dir, other, 0, "would")?.contains(MISSING));
+    Ok(())
+}
+
+#[test]
 fn the_warning_knows_networks_and_each_ingress() -> Result {
     let temporary = tempfile::tempdir()?;
     let dir = temporary.path();

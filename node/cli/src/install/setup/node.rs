@@ -21,7 +21,7 @@ use super::site::PLACEHOLDER;
 use super::stand_ins::StandIns;
 use super::templates::quoted;
 use super::{HostArgs, checksum, sources, temporary};
-use crate::operate::checks::ANY_LABEL;
+use crate::operate::checks::{ANY_LABEL, Finding};
 use crate::process::runtime::block_on;
 use crate::terminal::error::{CliError, failed, usage};
 
@@ -317,6 +317,12 @@ pub(super) fn stage(plan: &mut Plan, file: &Path, text: &str) -> Result<Resolved
         return Ok(staged);
     };
     check_default(file, &installed, &staged)?;
+    // These warnings are in the file of an ingress, which the checks of a change leave out.
+    let [known, missing] = [&installed, &staged].map(missing_grants);
+    if missing.iter().any(|warning| !known.contains(warning)) {
+        plan.warnings
+            .extend(missing.into_iter().map(Finding::config_warning));
+    }
     plan.effects = ReloadPlan::new(installed.settings, staged.settings.clone()).to_string();
     Ok(staged)
 }
@@ -368,6 +374,12 @@ pub(super) fn grant(who: &str, agents: &[impl AsRef<str>], targets: &[impl AsRef
         text += &format!("targets = {}\n", list(targets));
     }
     text
+}
+
+fn missing_grants(loaded: &Resolved) -> Vec<String> {
+    let warnings = loaded.warnings.iter();
+    let missing = warnings.filter(|it| it.kind == WarningKind::MissingGrant);
+    missing.map(ToString::to_string).collect()
 }
 
 /// Refuses a change that opens sites and ports by removing the last grant for an ingress, or closes them by adding the
