@@ -124,7 +124,7 @@ settings! {
         /// That proxy must have `serve_config`, and then [controls access](follow.md) here. It needs `state_dir` and
         /// `tls.deny`.
         follow: Option<NodeName> = None => name("a name").optional().example(r#""proxy-1""#).live(),
-        /// A reload always [ends the connections](security.md#revoking-access) that this proxy would now refuse.
+        /// A reload always ends the connections that this proxy would now refuse.
         end_revoked: bool = true => only_true("a proxy always ends the connections that it would now refuse"),
         /// Whether this proxy also enforces the deny lists of its peers.
         ///
