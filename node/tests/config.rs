@@ -274,7 +274,7 @@ fn later_layers_override_earlier_ones() {
     let files = Files::new();
     let path = files.write(
         "node.toml",
-        &format!("{PROXY}[quic]\nlisten = \"127.0.0.1:1\"\nstreams_max = 1\nshards = 1\n[[ingress]]\nkind = \"http\"\nlisten = \"127.0.0.1:10\"\nconnections_max = 5\n"),
+        &format!("{PROXY}[quic]\nlisten = \"127.0.0.1:1\"\nstreams_max = 1\nshards = 1\n[[ingress]]\nkind = \"http\"\nlisten = \"127.0.0.1:10\"\nconnections_max = 5\n[[grant]]\nwho = \"ingress:*\"\nmay = \"dial\"\n"),
     );
     let loaded = load(&Sources {
         env: pairs(&[
@@ -751,7 +751,7 @@ fn expiring_certificates_and_readable_secrets_cause_warnings() {
     chmod(&files.path("soon.key"), 0o644);
     chmod(&files.path("tokens.txt"), 0o604);
     let loaded = files
-        .load("role = \"proxy\"\n[tls]\nca = \"ca.pem\"\ncert = \"soon.pem\"\nkey = \"soon.key\"\n[[ingress]]\nkind = \"http\"\nlisten = \"127.0.0.1:0\"\nauth = { tokens_file = \"tokens.txt\" }\n")
+        .load("role = \"proxy\"\n[tls]\nca = \"ca.pem\"\ncert = \"soon.pem\"\nkey = \"soon.key\"\n[[ingress]]\nkind = \"http\"\nlisten = \"127.0.0.1:0\"\nauth = { tokens_file = \"tokens.txt\" }\n[[grant]]\nwho = \"token:*\"\nmay = \"dial\"\n")
         .unwrap();
     let warnings: Vec<String> = loaded
         .warnings

@@ -50,7 +50,11 @@ impl Nodes {
             config.peers = addresses.clone();
             config.agent_connection_count = Some(1);
             config.grants = vec![Grant {
-                who: vec!["agent:a1".parse()?],
+                who: vec![
+                    "agent:a1".parse()?,
+                    "user:*".parse()?,
+                    "ingress:embedded".parse()?,
+                ],
                 may: [Permission::Dial].into(),
                 agents: None,
                 targets: None,

@@ -37,16 +37,13 @@ fn an_empty_set_matches_nothing_and_removes_the_default() {
             None,
         )]);
         for principal in principals {
-            let is_other_kind = !principal.starts_with(kind);
+            let has_default = principal.starts_with("ingress") && kind != "ingress";
             assert_eq!(
                 allows(&policy, principal, "a1"),
-                is_other_kind,
+                has_default,
                 "{principal}, {kind}"
             );
-            assert_eq!(
-                policy.may(&parse(principal), Permission::Dial),
-                is_other_kind
-            );
+            assert_eq!(policy.may(&parse(principal), Permission::Dial), has_default);
         }
     }
     let no_agents = Some(vec![AgentPattern::set("none", &[])]);

@@ -363,7 +363,8 @@ fn a_pattern_may_be_dialled_if_it_overlaps_a_grant() {
         ("token:b", "till-*", Some("10.0.0.1:80"), true),
         ("token:b", "*", None, false),
         ("token:c", "*", None, false),
-        ("user:alice", "*", None, true),
+        ("user:alice", "*", None, false),
+        ("ingress:127.0.0.1:80", "*", None, true),
     ] {
         let (principal, agents) = (who.parse().unwrap(), pattern.parse().unwrap());
         let target = target.map(|text| text.parse().unwrap());

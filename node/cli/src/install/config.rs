@@ -9,6 +9,7 @@ use clap::{Args, Subcommand};
 use mesh_config::{
     ConfigErrors, ConfigFiles, PartialCheck, ReloadPlan, ReplacedCertificates, Resolved, Warning,
 };
+use mesh_proto::diagnosis::received;
 use serde_json::json;
 
 use super::setup::recover;
@@ -142,7 +143,7 @@ fn invalid(errors: &ConfigErrors) -> CliError {
 
 fn print_warnings(warnings: &[Warning]) {
     for warning in warnings {
-        remark(&format!("warning: {warning}\n"));
+        remark(&received::to_lines(&format!("warning: {warning}\n")));
     }
 }
 

@@ -109,7 +109,7 @@ fn check_limits(check: &mut Checker<'_>, table: &str, grant: &Grant) -> Option<(
     check.reject(
         &full_key(table, "may"),
         format!("gives {rights} for the whole cluster, because agents and targets limit only \"dial\""),
-        format!("if you intend that, write two grants: [[grant]] {for_dials} and [[grant]] {for_cluster}"),
+        format!("if you intend that, remove this grant, and add to the config of every proxy: [[grant]] {for_dials} [[grant]] {for_cluster}"),
     )
 }
 

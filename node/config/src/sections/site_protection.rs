@@ -4,7 +4,6 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use ipnet::Ipv4Net;
-use mesh_io::message::list_first;
 
 use super::auth::AuthSpec;
 use super::clients::ClientNetworks;
@@ -17,9 +16,6 @@ use crate::key::full_key;
 
 /// The addresses of carrier-grade NAT (RFC 6598), which VPNs also use.
 const SHARED_ADDRESSES: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(100, 64, 0, 0), 10);
-
-/// The most ingresses that a remedy lists.
-const ADDRESSES_MAX: usize = 8;
 
 /// What keeps strangers from the sites of an ingress.
 ///
@@ -103,10 +99,10 @@ pub(super) fn check_site(
         difference(first, other)
     );
     let kept: Vec<SocketAddr> = same.iter().map(|ingress| ingress.spec.listen).collect();
-    let quoted: Vec<String> = kept.iter().map(|listen| format!("\"{listen}\"")).collect();
+    let addresses: Vec<String> = kept.iter().map(ToString::to_string).collect();
     let remedy = format!(
-        "in this site, write ingresses = [{}] to serve it only there, or open = true if it is public, or give it its own auth",
-        list_first(&quoted, ADDRESSES_MAX)
+        "in this site, write ingresses = [\"{}\"] to serve it only there, or open = true if it is public, or give it its own auth",
+        addresses.join("\", \"")
     );
     let key = full_key(table, "name");
     if !check.is_from_snapshot(&key) {

@@ -82,7 +82,7 @@ fn a_right_for_the_cluster_cannot_seem_limited() {
             let grant =
                 format!("[[grant]]\nwho = ['user:lead']\nmay = ['dial', '{right}']\n{limit}");
             let two_grants = format!(
-                r#"[[grant]] who = ["user:lead"], may = ["dial"], {limit} and [[grant]] who = ["user:lead"], may = ["{right}"]"#
+                r#"[[grant]] who = ["user:lead"], may = ["dial"], {limit} [[grant]] who = ["user:lead"], may = ["{right}"]"#
             );
             let error = error(&grant);
             assert!(

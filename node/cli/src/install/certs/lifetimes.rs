@@ -72,7 +72,7 @@ pub(super) fn init(dir: &Path) -> Result<String, CliError> {
     let lifetimes = Lifetimes::OF_NEW_CLUSTER;
     write(&path, lifetimes).map_err(|error| {
         failed(format!(
-            "wrote the CA, but cannot write {shown}: {error}; create it with `mesh certs lifetimes --agent-days {}`",
+            "wrote the CA, but cannot write {shown}: {error}; create it with `mesh certs lifetimes` and the option --agent-days {}",
             lifetimes.agent
         ))
     })?;

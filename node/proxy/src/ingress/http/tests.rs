@@ -20,6 +20,7 @@ use mesh_agent::Agent;
 use mesh_config::{AgentConfig, IngressConfig, IngressKind, ProxyConfig};
 use mesh_link::hooks::{DialInfo, Hooks};
 use mesh_proto::allow::AllowList;
+use mesh_proto::grant::{Grant, Permission};
 use mesh_proto::principal::Principal;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
@@ -73,6 +74,13 @@ impl Mesh {
         config.common.drain_deadline = Duration::from_secs(5);
         config.drain_notice = Duration::ZERO;
         config.ingresses = vec![ingress];
+        let clients = ["ingress:*", "token:*", "user:*"];
+        config.grants = vec![Grant {
+            who: clients.map(|who| who.parse().unwrap()).into(),
+            may: [Permission::Dial].into(),
+            agents: None,
+            targets: None,
+        }];
         let principals = Arc::new(Mutex::new(Vec::new()));
         let seen = principals.clone();
         let authorizer = move |dial: &DialInfo| {
