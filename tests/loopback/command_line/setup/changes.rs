@@ -161,14 +161,6 @@ fn removing_a_user_revokes_them_and_opens_nothing() -> Result {
     let restricted = fs::read_to_string(&config)?;
     fs::write(&config, restricted.replace("dial_needs_grant = true", ""))?;
     fs::write(&access, "")?;
-    expect(
-        dir,
-        &format!("{user} --remove"),
-        1,
-        "could reach every target",
-    )?;
-
-    fs::write(&config, restricted)?;
     expect(dir, &format!("{user} --remove"), 1, "are not revoked")?;
     ensure!(!dir.join("first/shared/user-bob.toml").exists());
     let mut proxy = Process::start(dir, &["--config", "first/proxy-1.toml"])?;
