@@ -89,7 +89,7 @@ async fn echoes((send, recv): &mut Path) -> Result {
 
 #[tokio::test]
 async fn an_id_works_only_with_its_principal_and_its_target() -> Result {
-    let mesh = EchoAgents::start(Vec::new(), &["a1"]).await?;
+    let mesh = EchoAgents::start(vec![grant(&["user:*"], &[], &[])?], &["a1"]).await?;
     let (alice, bob) = (mesh.user("alice").await?, mesh.user("bob").await?);
     let (resume, mut path) = open(&alice).await?;
     let id = ResumeId([0; 16]);
@@ -114,7 +114,7 @@ async fn an_id_works_only_with_its_principal_and_its_target() -> Result {
 
 #[tokio::test]
 async fn only_a_higher_attempt_replaces_a_path() -> Result {
-    let mesh = EchoAgents::start(Vec::new(), &["a1"]).await?;
+    let mesh = EchoAgents::start(vec![grant(&["user:*"], &[], &[])?], &["a1"]).await?;
     let alice = mesh.user("alice").await?;
     let (resume, _first) = open(&alice).await?;
     let numbered = |attempt| Resume { attempt, ..resume };
@@ -131,7 +131,7 @@ async fn only_a_higher_attempt_replaces_a_path() -> Result {
 
 #[tokio::test]
 async fn a_request_with_an_outdated_count_is_not_counted_as_accepted() -> Result {
-    let mesh = EchoAgents::start(Vec::new(), &["a1"]).await?;
+    let mesh = EchoAgents::start(vec![grant(&["user:*"], &[], &[])?], &["a1"]).await?;
     let alice = mesh.user("alice").await?;
     let (outdated, mut path) = open(&alice).await?;
     echoes(&mut path).await?;

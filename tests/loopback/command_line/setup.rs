@@ -87,7 +87,6 @@ fn runs_can_be_repeated_and_overwrite_nothing() -> Result {
 
     let access = at("shared/access.toml");
     let grant = "[[grant]]\nwho = ['user:carol']\nmay = ['dial']\n";
-    ensure!(fs::read_to_string(&access)?.contains("\nread_needs_grant = true"));
     // The file of version 0.3.0, with another grant.
     let released = "# Grants and sets. The proxy refuses every connection that no grant allows.\n\
                     [[grant]]\nwho = [\"user:admin\"]\nmay = [\"dial\", \"admin\"]\n";
@@ -281,9 +280,7 @@ fn hosts_join_with_the_right_files() -> Result {
     ensure!(!fs::read_to_string(dir.join("second/proxy-2.toml"))?.contains("share_acme_keys"));
     for config in ["first/proxy-1.toml", "second/proxy-2.toml"] {
         let show = format!("config show --config {config}");
-        for key in ["dial", "read"] {
-            expect(dir, &show, 0, &format!("{key}_needs_grant = true"))?;
-        }
+        expect(dir, &show, 0, "dial_needs_grant = true")?;
     }
     Ok(())
 }

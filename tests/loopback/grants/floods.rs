@@ -4,6 +4,7 @@ use std::future::Future as _;
 use std::task::{Context, Poll, Waker};
 
 use anyhow::{bail, ensure};
+use mesh_harness::access::everyone;
 use mesh_harness::{Result, probe, quic};
 use mesh_proto::refusal::Reason;
 use mesh_proto::wire::{Answer, Open};
@@ -60,7 +61,7 @@ async fn streams_of_users_are_allowed_as_they_are_used() -> Result {
 /// A dial with a deadline of 0 is refused with `Timeout`, not with `NoAgent`.
 #[tokio::test]
 async fn dial_without_time_is_refused_with_timeout() -> Result {
-    let mesh = EchoAgents::start(Vec::new(), &["a1"]).await?;
+    let mesh = EchoAgents::start(vec![everyone()?], &["a1"]).await?;
     let user = mesh.user("alice").await?;
     let Open::Dial(mut dial) = dial_frame("a1", "service:echo", "user:alice")? else {
         bail!("no dial")

@@ -299,7 +299,7 @@ fn commands_follow_the_groups_of_their_user() -> Result {
             "user:sso-bob (in group:dev-a) may not read",
             "serving",
         ),
-        ("keys", "agents", 0, "hidden", "may not"),
+        ("keys", "agents", 0, "a1", "hidden"),
         ("admin", "agents", 0, "hidden", "may not"),
         (
             "dev",

@@ -18,6 +18,7 @@ fn start(policy: &str) -> Result<(Fleet, Process)> {
     let process = fleet
         .proxy(0)
         .root("include = 'policy.toml'")
+        .table("proxy", "dial_needs_grant = false")
         .tls("deny = 'denied.txt'")
         .listen("admin", proxy.admin)
         .ingress("http", proxy.http)
@@ -134,9 +135,9 @@ async fn explain_names_the_deciding_rule_without_a_dial() -> Result {
             1,
             "policy.toml:7 (who: user:alice) does not cover the target",
         ),
-        ("user:bob", "a1/service:web", 1, "do not include this one"),
+        ("user:bob", "a1/service:web", 1, "no grant of"),
         ("user:mallory", "a1/service:web", 1, "tls.deny"),
-        ("token:ci", "a1/service:web", 0, "by default"),
+        ("token:ci", "a1/service:web", 1, "no grant of"),
         (
             "agent:a1",
             "signer/service:renew",

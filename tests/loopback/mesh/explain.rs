@@ -13,7 +13,9 @@ use mesh_harness::services::Service;
 use mesh_harness::{Result, probe};
 use node::admin_api::{Explanation, Step, StepState};
 
-const GRANT: &str = "[[grant]]\nwho = [\"user:bob\"]\nmay = [\"dial\"]\nagents = [\"a1\"]\n";
+const GRANT: &str = "[[grant]]\nwho = [\"user:bob\"]\nmay = [\"dial\"]\nagents = [\"a1\"]\n\
+    [[grant]]\nwho = [\"ingress:*\"]\nmay = [\"dial\"]\n\
+    [[grant]]\nwho = [\"user:*\"]\nmay = [\"read\"]\n";
 
 /// Runs `mesh explain` with the options `by`; the exit code must match the result.
 fn explain(fleet: &Fleet, by: &[&str], what: &[&str], reachable: bool) -> Result<Explanation> {
@@ -210,7 +212,8 @@ async fn explain_reports_each_step_and_the_remedy() -> Result {
 #[tokio::test]
 async fn each_node_logs_who_has_requested_a_probe() -> Result {
     let mut fleet = Fleet::new(2, 1)?;
-    let admin = "[[grant]]\nwho = [\"user:bob\"]\nmay = [\"admin\"]\n";
+    let admin = "[[grant]]\nwho = [\"user:bob\"]\nmay = [\"admin\"]\n\
+        [[grant]]\nwho = [\"user:alice\"]\nmay = [\"dial\"]\n";
     fleet.start_proxy(0, 1, admin)?;
     fleet.start_proxy(1, 1, admin)?;
     fleet.start_agent(1, &[0], 1)?;

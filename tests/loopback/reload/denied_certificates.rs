@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use anyhow::ensure;
 use certs::{BACKDATED_SECS, Credentials, Inspection, Kind, Validity, format_utc};
+use mesh_harness::access::EVERYONE;
 use mesh_harness::binary::{self, Process};
 use mesh_harness::hostile::{self, careless_tls};
 use mesh_harness::ports::free_port;
@@ -96,7 +97,7 @@ impl Operator {
 
 fn proxy(quic: SocketAddr, peer: SocketAddr) -> String {
     format!(
-        "{DENY}[[grant]]\nwho = [\"user:admin\"]\nmay = [\"admin\"]\n\
+        "{DENY}[[grant]]\nwho = [\"user:admin\"]\nmay = [\"admin\"]\n{EVERYONE}\
          [proxy]\npeers = [\"{peer}\"]\ndrain_notice = \"0s\"\ndrain_deadline = \"1h\"\n[quic]\nlisten = \"{quic}\"\n"
     )
 }

@@ -16,7 +16,7 @@ use crate::reload::support::{RELOADED, Reloading, agent, proxy};
 
 const DELAYED: &str = r#"mesh_problems{kind="reload_delayed"}"#;
 
-const WIDENED: &str = "every ingress may now dial every agent";
+const WIDENED: &str = "now admits its visitors";
 
 fn grant(agent: &str) -> String {
     format!("[[grant]]\nwho = [\"ingress:*\"]\nmay = [\"dial\"]\nagents = [\"{agent}\"]\n")
@@ -37,7 +37,7 @@ impl Guarded {
         let [quic, http, admin] = [free_port()?, free_port()?, free_port()?];
         let sections = format!(
             "deny = \"denied.txt\"\n{}[admin]\nlisten = \"{admin}\"\n",
-            proxy(quic, http)
+            proxy(quic, http).replace("[proxy]", "[proxy]\ndial_needs_grant = false")
         );
         let files = [("denied.txt", "agent:old\n")];
         let mut node = Reloading::start(&pki, Kind::Proxy, "p1", &sections, &files)?;

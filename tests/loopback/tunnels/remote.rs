@@ -14,6 +14,7 @@ use crate::tunnels::support::TunnelAdmin;
 
 const CONFIG: &str = "drain_notice = \"20s\"\ndrain_deadline = \"25s\"\n\
     [store]\nurl = \"redb:store.redb\"\n\
+    [[grant]]\nwho = [\"user:*\"]\nmay = [\"read\"]\n\
     [[grant]]\nwho = [\"user:alice\"]\nmay = [\"tunnel\"]\n\
     [[grant]]\nwho = [\"user:carol\"]\nmay = [\"admin\"]\n";
 

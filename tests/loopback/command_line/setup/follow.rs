@@ -293,19 +293,10 @@ async fn a_follower_takes_over_and_the_former_source_follows_it() -> Result {
     let saved = "second/state/proxy-2/snapshot.json";
     hosts.copy(saved, "older.json")?;
     hosts.change("follow proxy-2", 1, "proxy-2 offers no config")?;
-    // Each proxy is stricter than the other in one key.
+    // Each proxy has a key that the other one lacks.
     hosts.edit(SECOND, "dial_needs_grant = true", "read_needs_grant = true")?;
-    hosts.edit(
-        "first/shared/access.toml",
-        "read_needs_grant = true",
-        "read_needs_grant = false",
-    )?;
     hosts.change("user eve --remove", 0, APPLIED)?;
-    for part in ["user/eve", "read_needs_grant = false"] {
-        hosts
-            .saves("second/state/proxy-2/snapshot.json", part)
-            .await?;
-    }
+    hosts.saves(saved, "user/eve").await?;
     drop(first);
     // As though a full disk had kept the older file.
     hosts.copy(saved, "newer.json")?;

@@ -215,7 +215,7 @@ fn a_removal_beside_a_typo_is_written_and_says_what_stays_in_force() -> Result {
     setup(
         &format!("port {port} --remove"),
         1,
-        "could reach every target",
+        "every site and port would admit",
     )?;
     fs::write(&main, strict)?;
 
