@@ -187,7 +187,8 @@ async fn a_change_counts_as_unread_until_its_reload() -> Result {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_denials_apply_without_the_signal() -> Result {
     let mut p1 = Guarded::start("reload_on = \"signal\"").await?;
-    fs::remove_file(p1.node.path("conf.d/grants.toml"))?;
+    p1.node
+        .replace_file("conf.d/grants.toml", &grant("private"))?;
     let request = ::http::Request::post("/api/v1/deny")
         .header("content-type", "application/json")
         .body(r#"{"entry":"agent:a1"}"#.into())?;
@@ -201,7 +202,7 @@ async fn only_denials_apply_without_the_signal() -> Result {
 
     p1.node.process.signal("HUP")?;
     p1.wait_until_permitted("private").await?;
-    p1.node.process.wait_for_log(WIDENED)?;
+    p1.node.process.wait_for_log("changed: grant")?;
     ensure!(
         p1.node
             .process

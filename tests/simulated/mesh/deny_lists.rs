@@ -222,6 +222,7 @@ fn peers_with_other_grants_are_marked() -> Result {
     run("peers_with_other_grants_are_marked", async |world| {
         let proxies = world
             .start_proxies_with(3, &mut |index, plan| {
+                plan.config.grants.clear();
                 if index == 2 {
                     plan.hooks.on_frame = Some(Arc::new(without_digests));
                 }
