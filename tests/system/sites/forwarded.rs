@@ -90,7 +90,7 @@ async fn untrusted_peers_cannot_set_forwarded_fields() -> Result {
             fields["forwarded"],
             json!(["for=192.0.2.2;host=claimed;proto=https"])
         );
-        assert_eq!(fields["x-real-ip"], json!(["claimed"]));
+        assert!(fields["x-real-ip"].is_null(), "{fields}");
         assert!(fields["x_real_ip"].is_null(), "{fields}");
     }
     Ok(())

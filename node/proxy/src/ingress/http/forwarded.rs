@@ -171,6 +171,9 @@ impl Client {
                 is_forwarded_field(name) && (name == FORWARDED || has_unusual_separator(name))
             }),
         }
+        if self.sender == Sender::FrontForClient {
+            self.remove_other_addresses(headers);
+        }
         if self.address != self.peer && !headers.contains_key(X_FORWARDED_FOR) {
             append(headers, X_FORWARDED_FOR, address_value(self.address));
         }
@@ -189,6 +192,18 @@ impl Client {
             && let Ok(prefix) = HeaderValue::from_str(prefix)
         {
             headers.entry(X_FORWARDED_PREFIX).or_insert(prefix);
+        }
+    }
+
+    /// A proxy passes on the address fields that it does not know, so only those that name its client may stay.
+    fn remove_other_addresses(&self, headers: &mut HeaderMap) {
+        let is_client = |value: &HeaderValue| {
+            self.address.is_some() && value.to_str().ok().and_then(parse_address) == self.address
+        };
+        for name in ADDRESS_FIELDS {
+            if !headers.get_all(name).iter().all(is_client) {
+                headers.remove(name);
+            }
         }
     }
 }
@@ -413,6 +428,18 @@ mod tests {
             );
             let variant = name.replace('-', "_");
             assert_eq!(convert("10.0.0.1", &[(&variant, "192.0.2.1")]), plain);
+        }
+    }
+
+    #[test]
+    fn a_visitor_cannot_name_another_address_through_a_trusted_proxy() {
+        let client = ("x-forwarded-for", "127.0.0.1, 192.0.2.1");
+        let plain = convert("10.0.0.1", &[client]);
+        for name in ADDRESS_FIELDS.into_iter().filter(|name| name.contains('-')) {
+            let (real, claimed) = ((name, "192.0.2.1"), (name, "127.0.0.1"));
+            assert_eq!(convert("10.0.0.1", &[client, real])[name], "192.0.2.1");
+            assert_eq!(convert("10.0.0.1", &[client, claimed]), plain);
+            assert_eq!(convert("10.0.0.1", &[client, real, claimed]), plain);
         }
     }
 
