@@ -131,3 +131,33 @@ fn commands_find_the_default_sockets_of_their_account() -> Result {
     ensure!(status.contains("agent a1"), "{status}");
     Ok(())
 }
+
+#[test]
+fn the_default_port_of_another_account_gets_no_commands_for_a_socket() -> Result {
+    let fleet = Fleet::new(1, 1)?;
+    let proxy = fleet.proxy(0).write()?;
+    let agent = fleet
+        .agent("a1", &fleet.addresses())
+        .listen("admin", "127.0.0.1:7480".parse()?)
+        .write()?;
+    hand_over(&fleet)?;
+    run(&fleet, ROOT, "chmod -R o+rX .", 0)?;
+    let mesh_as = |uid| format!("setpriv --reuid={uid} --regid={uid} --clear-groups ./mesh");
+    let mut isolated = as_account(&fleet, ROOT, "unshare --net sh -c")?;
+    isolated.arg(format!(
+        "ip link set lo up && exec {} --config {proxy}",
+        mesh_as(NODE)
+    ));
+    let mut proxy = Process::spawn(isolated)?;
+    proxy.wait_for_log("proxy started")?;
+    let beside = |uid| format!("nsenter --net=/proc/{}/ns/net {}", proxy.id(), mesh_as(uid));
+
+    for (uid, expected) in [(STRANGER, "proxy proxy-1"), (NODE, "agent a1")] {
+        let line = format!("{} --config {agent}", beside(uid));
+        let mut agent = Process::spawn(as_account(&fleet, ROOT, &line)?)?;
+        agent.wait_for_log("connected to a proxy")?;
+        let status = run(&fleet, ROOT, &format!("{} status", beside(NODE)), 0)?;
+        ensure!(status.contains(expected), "{status}");
+    }
+    Ok(())
+}

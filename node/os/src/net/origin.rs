@@ -16,7 +16,7 @@ mod system;
 
 use std::io;
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use tokio::net::{TcpListener, TcpStream};
 
@@ -87,6 +87,13 @@ pub fn mark_tcp(stream: &TcpStream, server: SocketAddr) -> io::Result<Option<Mar
 /// As [`mark_tcp`].
 pub fn mark_unix(stream: &UnixStream) -> io::Result<()> {
     system::mark_unix(stream)
+}
+
+/// Returns whether the listener at `server` belongs to root, this account or the owner of one of `paths`. Any account can
+/// listen at a free port. Returns true if the system cannot tell. Blocks.
+#[must_use]
+pub fn is_trusted_listener(server: SocketAddr, paths: &[PathBuf]) -> bool {
+    system::is_trusted_listener(server, paths)
 }
 
 /// The other end of a connection to a loopback listener.

@@ -1,5 +1,6 @@
 //! Where the nodes of this host listen if their config does not say so, and how commands find them.
 
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -9,6 +10,7 @@ use mesh_config::CommonSpec;
 use mesh_config::api::admin_api::Status;
 use mesh_config::setup_layout::{ADMIN_SOCKET, RUNTIME_ROOT, STATE_ROOT};
 use mesh_io::net::{SystemNetwork, connector};
+use mesh_os::net::origin;
 use mesh_os::socket_dir;
 use tokio::time::timeout;
 
@@ -17,7 +19,7 @@ use crate::process::runtime::block_on;
 use crate::terminal::error::CliError;
 
 /// The usual TCP address of an admin listener.
-const DEFAULT_ADDRESS: &str = "127.0.0.1:7480";
+const DEFAULT_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 7480);
 
 /// The time limit for finding out whether a node listens, and which role it has.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -54,8 +56,12 @@ pub(super) fn has_node() -> Result<bool, CliError> {
 /// Returns the address of this host's node. With `prefers_proxy`, that is the only proxy among several nodes.
 pub(super) fn address(prefers_proxy: bool) -> Result<String, CliError> {
     let sockets = sockets();
-    if sockets.is_empty() || has_default_listener()? {
-        return Ok(DEFAULT_ADDRESS.into());
+    // Another account must not be able to intercept the commands for a socket, such as a revocation.
+    if sockets.is_empty()
+        || (has_default_listener()?
+            && origin::is_trusted_listener(DEFAULT_ADDRESS, &service_dirs()))
+    {
+        return Ok(DEFAULT_ADDRESS.to_string());
     }
     let url = |socket: &PathBuf| format!("unix:{}", socket.display());
     if let [only] = &sockets[..] {
@@ -72,20 +78,29 @@ pub(super) fn address(prefers_proxy: bool) -> Result<String, CliError> {
 }
 
 fn has_default_listener() -> Result<bool, CliError> {
+    let address = DEFAULT_ADDRESS.to_string();
     block_on(async {
-        let connect = connector::connect(&SystemNetwork, DEFAULT_ADDRESS, None);
+        let connect = connector::connect(&SystemNetwork, &address, None);
         Ok(matches!(timeout(PROBE_TIMEOUT, connect).await, Ok(Ok(_))))
     })
 }
 
-/// Returns the sockets of the running services that this account can see, and those of its own nodes.
-fn sockets() -> Vec<PathBuf> {
-    let mut sockets: Vec<PathBuf> = SERVICE_ROOTS
+/// Returns the directories of this host's services, each of which belongs to the account of its service.
+fn service_dirs() -> Vec<PathBuf> {
+    SERVICE_ROOTS
         .into_iter()
         .flat_map(std::fs::read_dir)
         .flatten()
         .flatten()
-        .map(|service| service.path().join(ADMIN_SOCKET))
+        .map(|service| service.path())
+        .collect()
+}
+
+/// Returns the sockets of the running services that this account can see, and those of its own nodes.
+fn sockets() -> Vec<PathBuf> {
+    let mut sockets: Vec<PathBuf> = service_dirs()
+        .into_iter()
+        .map(|service| service.join(ADMIN_SOCKET))
         .filter(|socket| socket.exists())
         .collect();
     sockets.sort();

@@ -6,8 +6,9 @@ use std::net::SocketAddr;
 use std::os::fd::AsFd as _;
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::net::{self as unix, UnixDatagram};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
 use nix::errno::Errno;
@@ -178,11 +179,7 @@ fn find_socket(client: SocketAddr, server: SocketAddr) -> io::Result<Option<TcpN
             if !line.contains(&client_port) {
                 continue;
             }
-            // procfs would keep the whole table in memory, so it gets one line, after an empty header.
-            let text = format!("\n{line}");
-            let parsed =
-                TcpNetEntries::from_buf_read(text.as_bytes(), procfs::current_system_info());
-            if let Some(entry) = parsed.map_err(io::Error::other)?.0.pop()
+            if let Some(entry) = parse_entry(&line)?
                 && canonical(entry.local_address) == canonical(client)
                 && canonical(entry.remote_address) == canonical(server)
             {
@@ -196,6 +193,49 @@ fn find_socket(client: SocketAddr, server: SocketAddr) -> io::Result<Option<TcpN
     } else {
         Err(ErrorKind::NotFound.into())
     }
+}
+
+/// procfs would keep the whole table in memory, so it gets one line, after an empty header.
+fn parse_entry(line: &str) -> io::Result<Option<TcpNetEntry>> {
+    let text = format!("\n{line}");
+    let parsed = TcpNetEntries::from_buf_read(text.as_bytes(), procfs::current_system_info());
+    Ok(parsed.map_err(io::Error::other)?.0.pop())
+}
+
+pub(super) fn is_trusted_listener(server: SocketAddr, paths: &[PathBuf]) -> bool {
+    let is_trusted = |uid: &u32| {
+        let owns = |path: &PathBuf| path.metadata().is_ok_and(|found| found.uid() == *uid);
+        Owner::of(*uid) != Owner::Other || paths.iter().any(owns)
+    };
+    match listener_uids(server) {
+        Ok(uids) => !uids.is_empty() && uids.iter().all(is_trusted),
+        Err(error) => is_unavailable(&error),
+    }
+}
+
+/// Returns the owners of the listeners that may get a connection to `server`.
+fn listener_uids(server: SocketAddr) -> io::Result<Vec<u32>> {
+    let port = format!(":{:04X} ", server.port());
+    let mut uids = Vec::new();
+    for table in ["tcp", "tcp6"] {
+        let file = match File::open(format!("/proc/thread-self/net/{table}")) {
+            Err(error) if table == "tcp6" && is_unavailable(&error) => continue,
+            file => file?,
+        };
+        for line in BufReader::new(file).lines() {
+            let line = line?;
+            if line.contains(&port)
+                && let Some(entry) = parse_entry(&line)?
+                && entry.remote_address.port() == 0
+            {
+                let ip = entry.local_address.ip().to_canonical();
+                if ip.is_unspecified() || ip == server.ip() {
+                    uids.push(entry.uid);
+                }
+            }
+        }
+    }
+    Ok(uids)
 }
 
 /// Returns `None` if no process whose descriptors are visible has the socket.

@@ -8,7 +8,7 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use tokio::net::TcpStream;
 
@@ -31,6 +31,10 @@ pub(super) fn mark_tcp(_: &TcpStream, _: SocketAddr) -> io::Result<Option<Name>>
 
 pub(super) fn mark_unix(_: &UnixStream) -> io::Result<()> {
     Ok(())
+}
+
+pub(super) fn is_trusted_listener(_: SocketAddr, _: &[PathBuf]) -> bool {
+    true
 }
 
 pub(super) fn tcp_owner(_: SocketAddr, _: SocketAddr) -> Owner {
