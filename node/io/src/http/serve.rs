@@ -55,7 +55,9 @@ where
         connections.spawn(async move {
             let _slot = slot;
             let mut options = http1::Builder::new();
+            // Scripts with `nc` or `socat` close their sending side after the request.
             options
+                .half_close(true)
                 .timer(TokioTimer::new())
                 .header_read_timeout(HEAD_DEADLINE);
             let result = connection(&options, &mut socket, routes, extensions, Some(stop)).await;
@@ -122,6 +124,30 @@ mod tests {
         fn local_addr(&self) -> std::io::Result<()> {
             Ok(())
         }
+    }
+
+    #[tokio::test]
+    async fn a_client_that_has_finished_sending_gets_its_response() {
+        let (connect, accepted) = mpsc::channel(1);
+        let stop = CancellationToken::new();
+        let delayed = async || {
+            tokio::task::yield_now().await;
+            "here"
+        };
+        let routes = Router::new().route("/", get(delayed));
+        let mut serving = Tasks::new("a listener");
+        serving.spawn(serve(TestListener(accepted), routes, stop.clone()));
+
+        let (mut client, server) = duplex(1024);
+        let request = b"GET / HTTP/1.1\r\nhost: localhost\r\n\r\n";
+        client.write_all(request).await.unwrap();
+        client.shutdown().await.unwrap();
+        connect.try_send(server).unwrap();
+        let mut response = String::new();
+        client.read_to_string(&mut response).await.unwrap();
+        assert!(response.ends_with("here"), "{response}");
+        stop.cancel();
+        serving.join_all().await;
     }
 
     /// A further client waits while there are [`CONNECTIONS_MAX`] idle connections. They are closed after
