@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use crate::grant::PrincipalPattern;
 use crate::name::{USER_GROUPS_MAX, UserGroup};
@@ -21,26 +21,19 @@ const DESCRIBED_GROUPS_MAX: usize = 5;
 /// What decides the rights of a client besides its principal: the statements of a user's certificate, or whether the
 /// client of an ingress chooses its target.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
-pub struct UserAttributes(Attributes);
+pub struct UserAttributes(Option<Arc<Stated>>);
 
-#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
-enum Attributes {
-    #[default]
-    None,
-    Stated(Arc<Stated>),
-    ChoosesTarget,
-}
-
-#[derive(Debug, PartialEq, Eq, Hash)]
+#[derive(Debug, Default, PartialEq, Eq, Hash)]
 struct Stated {
     /// Sorted and distinct.
     groups: Vec<UserGroup>,
     is_sso: bool,
+    chooses_target: bool,
 }
 
 impl UserAttributes {
     /// No groups, and no single sign-on.
-    pub const NONE: &'static Self = &Self(Attributes::None);
+    pub const NONE: &'static Self = &Self(None);
 
     /// Ignores the groups after the first [`USER_GROUPS_MAX`].
     #[must_use]
@@ -50,33 +43,30 @@ impl UserAttributes {
         }
         groups.truncate(USER_GROUPS_MAX);
         let groups = BTreeSet::from_iter(groups).into_iter().collect();
-        Self(Attributes::Stated(Arc::new(Stated { groups, is_sso })))
+        Self(Some(Arc::new(Stated {
+            groups,
+            is_sso,
+            chooses_target: false,
+        })))
     }
 
     /// Whether this client of an ingress selects the agent or the target itself: by a URL, a proxy request or a host
     /// name. Only the proxy with that ingress knows this, so it is not sent to peers.
     #[must_use]
     pub fn chooses_target(&self) -> bool {
-        self.0 == Attributes::ChoosesTarget
-    }
-
-    fn stated(&self) -> Option<&Stated> {
-        match &self.0 {
-            Attributes::Stated(stated) => Some(stated),
-            Attributes::None | Attributes::ChoosesTarget => None,
-        }
+        self.0.as_ref().is_some_and(|stated| stated.chooses_target)
     }
 
     /// The groups, sorted by name.
     #[must_use]
     pub fn groups(&self) -> &[UserGroup] {
-        self.stated().map_or(&[], |stated| &stated.groups)
+        self.0.as_ref().map_or(&[], |stated| &stated.groups)
     }
 
     /// Whether the certificate is one of single sign-on.
     #[must_use]
     pub fn is_sso(&self) -> bool {
-        self.stated().is_some_and(|stated| stated.is_sso)
+        self.0.as_ref().is_some_and(|stated| stated.is_sso)
     }
 
     /// The value of the log field `groups`: the names with commas between them, if there are any.
@@ -154,8 +144,15 @@ impl Actor {
     /// only the rights of an ingress, because all other principals always need a grant.
     #[must_use]
     pub fn choosing_target(mut self, chooses: bool) -> Self {
+        // Shared, so that a request needs no allocation for it.
+        static CHOOSING: LazyLock<Arc<Stated>> = LazyLock::new(|| {
+            Arc::new(Stated {
+                chooses_target: true,
+                ..Stated::default()
+            })
+        });
         if chooses && matches!(self.principal, Principal::Ingress(_)) {
-            self.attributes = UserAttributes(Attributes::ChoosesTarget);
+            self.attributes = UserAttributes(Some(CHOOSING.clone()));
         }
         self
     }

@@ -203,15 +203,7 @@ async fn only_denials_apply_without_the_signal() -> Result {
     p1.node.process.signal("HUP")?;
     p1.wait_until_permitted("private").await?;
     p1.node.process.wait_for_log("changed: grant")?;
-    ensure!(
-        p1.node
-            .process
-            .log()
-            .matches("node::app: the last grant")
-            .count()
-            == 1
-    );
-    p1.node.stop()
+    p1.stop_without_widening()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

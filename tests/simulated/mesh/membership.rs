@@ -217,6 +217,7 @@ fn later_of_two_proxies_with_one_name_is_used() -> Result {
                     *config = node::config::ProxyConfig::new(credentials.clone(), "sim".parse()?);
                     config.common.quic = quic;
                     config.peers = peers;
+                    config.grants = vec![mesh_harness::access::everyone()?];
                     if let Some(dir) = &dir {
                         std::fs::create_dir_all(dir)?;
                         std::fs::write(dir.join("epoch"), "9999999998\n")?;

@@ -46,7 +46,7 @@ fn documented_exposure() -> Result<String> {
     Ok(after.split(' ').next().unwrap_or_default().to_owned())
 }
 
-/// Follows docs/start/install.md: the signer renews the join file in an agent's state directory.
+/// Follows docs/start/install.md: the signer renews an agent's read-only join file into its state directory.
 fn signer_renews_a_join_file(machine: &Machine, dir: &Path) -> Result {
     let manual = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/start/install.md");
     let text = fs::read_to_string(manual)?;
@@ -54,14 +54,13 @@ fn signer_renews_a_join_file(machine: &Machine, dir: &Path) -> Result {
     let authority = certs::Authority::load(&dir.join("certs"))?;
     let join = overdue_join_file(&authority, "a2", "127.0.0.1:7443")?;
     fs::write(dir.join("a2.join"), join)?;
-    let blocks = section.split("```\n").skip(1).step_by(2).take(2);
-    for line in blocks.flat_map(str::lines) {
-        let line = line.replace("proxy.example.com", "127.0.0.1:7443");
-        machine.must(&line.replace("a1", "a2"))?;
+    let block = section.split("```\n").nth(1).context("no commands")?;
+    for line in block.lines() {
+        machine.must(&line.replace("proxy.example.com", "127.0.0.1:7443"))?;
     }
-    fs::write(dir.join("a2.toml"), "join = \"/var/lib/mesh/a2/a2.join\"\n")?;
-    machine.must("install -m 640 -g mesh a2.toml /etc/mesh && systemctl start mesh@a2")?;
-    machine.until("! cmp a2.join /var/lib/mesh/a2/a2.join")?;
+    fs::write(dir.join("a2.toml"), "join = \"a2.join\"\n")?;
+    machine.must("install -m 640 -g mesh a2.toml a2.join /etc/mesh && systemctl start mesh@a2")?;
+    machine.until("ls /var/lib/mesh/a2/renewed-*.join")?;
     machine.must("mesh config check --config /etc/mesh/a2.toml")?;
     machine.must("systemctl stop mesh@a2 mesh-signer")?;
     machine.must("test $(systemctl show -P Result mesh-signer) = success")?;

@@ -252,6 +252,19 @@ impl<'a> Entrance<'a> {
 }
 
 impl Credential<'_> {
+    /// Returns the kind of principal that the client has, if that is never the ingress.
+    pub fn own_kind(self) -> Option<&'static str> {
+        match self {
+            Self::Token(_) => Some("token"),
+            Self::UserCertificate => Some("user"),
+            Self::None
+            | Self::Preflight
+            | Self::ClientCertificate
+            | Self::LoginService
+            | Self::Sso(_) => None,
+        }
+    }
+
     /// Whether the grants of the ingress apply to the client. Otherwise it can have a principal of its own.
     pub fn has_grants_of_ingress(self) -> bool {
         match self {

@@ -92,15 +92,7 @@ impl<'a> Published<'a> {
             if policy.has_dial_grants(kind) {
                 continue;
             }
-            let is_of_kind = |credential: &Credential<'_>| match credential {
-                Credential::Token(_) => kind == "token",
-                Credential::UserCertificate => kind == "user",
-                Credential::None
-                | Credential::Preflight
-                | Credential::ClientCertificate
-                | Credential::LoginService
-                | Credential::Sso(_) => false,
-            };
+            let is_of_kind = |credential: &Credential<'_>| credential.own_kind() == Some(kind);
             let Some(entrance) = self.admitting(is_of_kind).next() else {
                 continue;
             };

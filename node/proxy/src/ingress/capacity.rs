@@ -1,7 +1,6 @@
 //! The `connections_max` of a TCP ingress, and its division among sites and targets.
 
-use std::net::IpAddr;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, LazyLock, Weak};
 use std::time::Duration;
@@ -70,8 +69,10 @@ impl Default for FullWarnings {
 #[derive(Debug)]
 pub(super) struct ConnectionPermit {
     pub(super) ingress: Arc<Ingress>,
-    /// The address at which the ingress has accepted the connection. A PROXY header does not change it.
-    pub(super) local: SocketAddr,
+    /// Set if the ingress listens on all addresses. It is boxed, because a connection's task holds several copies of
+    /// the permit.
+    local_ip: Option<Box<IpAddr>>,
+    local_port: u16,
     gauge: IntGauge,
     /// A full `sites` ingress has accepted the connection only to learn its address.
     is_extra: AtomicBool,
@@ -136,7 +137,8 @@ impl Ingress {
         self.capacity.extra.fetch_add(1, Ordering::AcqRel);
         let permit = ConnectionPermit {
             ingress: self.clone(),
-            local,
+            local_ip: (local.ip() != self.address.ip()).then(|| Box::new(local.ip())),
+            local_port: local.port(),
             gauge: gauge.clone(),
             is_extra: AtomicBool::new(true),
         };
@@ -235,6 +237,13 @@ impl IngressSettings {
 }
 
 impl ConnectionPermit {
+    /// Returns the address at which the ingress has accepted the connection. A PROXY header does not change it.
+    pub(super) fn local(&self) -> SocketAddr {
+        let bound = self.ingress.address.ip();
+        let ip = self.local_ip.as_deref().copied().unwrap_or(bound);
+        SocketAddr::new(ip, self.local_port)
+    }
+
     pub(super) fn is_extra(&self) -> bool {
         self.is_extra.load(Ordering::Acquire)
     }

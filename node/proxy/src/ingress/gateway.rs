@@ -80,7 +80,7 @@ impl ServeConnection for Server {
         };
         let client = Arc::new(GatewayClient {
             server: self.clone(),
-            local: permit.local,
+            local: permit.local(),
             peer,
             tls,
             admitted: Mutex::default(),

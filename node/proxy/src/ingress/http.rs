@@ -292,7 +292,7 @@ impl ServeConnection for Server {
                 return;
             }
         };
-        self.serve_accepted(socket, permit.local, tls, None).await;
+        self.serve_accepted(socket, permit.local(), tls, None).await;
     }
 
     async fn background(self: Arc<Self>) {

@@ -250,7 +250,7 @@ impl ServeConnection for Server {
     }
 
     async fn serve(self: Arc<Self>, socket: Box<dyn Socket>, permit: ConnectionPermit) {
-        let local = permit.local;
+        let local = permit.local();
         let place = Place::new(permit, socket.peer_addr().map(|peer| peer.ip()));
         tokio::select! {
             biased;

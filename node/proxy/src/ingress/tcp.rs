@@ -57,7 +57,7 @@ impl ServeConnection for Server {
                 let why = if is_of_former_authority(&self.ingress, &client) {
                     "the client's certificate is not from the current auth.client_ca".to_owned()
                 } else {
-                    let check = || self.check(permit.local, peer, &client, &current);
+                    let check = || self.check(permit.local(), peer, &client, &current);
                     let end = client
                         .not_after
                         .filter(|_| kube::is_target(&backend.target));

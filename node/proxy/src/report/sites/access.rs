@@ -99,6 +99,11 @@ impl Exposure<'_> {
         for credential in credentials {
             if credential.has_grants_of_ingress() && !has_grant() {
                 self.close(|| format!("no grant for {}", ingress.anonymous));
+            } else if let Some(kind) = credential.own_kind()
+                && !catalog.policy.has_dial_grants(kind)
+                && entrance.site().and_then(Site::redirect).is_none()
+            {
+                self.close(|| format!("no grant for any {kind}"));
             } else if matches!(credential, Credential::Preflight) {
                 self.has_open_preflight = true;
                 // Nothing else is left if `auth.sso` is empty.
