@@ -10,7 +10,7 @@ use mesh_io::message;
 
 use super::format::Format;
 use super::lookalikes::lookalike;
-use super::tolerance::Tolerable;
+use super::tolerance::{LostFile, Tolerable};
 
 /// The most errors that one load lists.
 pub(super) const ERRORS_MAX: usize = 100;
@@ -211,6 +211,7 @@ impl fmt::Display for Warning {
 pub(super) struct Report {
     pub(super) errors: Vec<ConfigError>,
     pub(super) tolerable: Vec<Tolerable>,
+    pub(super) lost_files: Vec<LostFile>,
     /// Keys that already have an error: they are not also reported as missing.
     pub(super) invalid_keys: BTreeSet<String>,
     /// Parts of a file could not be parsed and may contain the keys that seem to be missing.

@@ -8,7 +8,7 @@ use ::config::{Config, ConfigError as MergeError, Map, Source, Value, ValueKind}
 
 use super::environment::{self, ENV_PREFIX};
 use super::errors::{Place, Report, quoted};
-use super::files::{ConfigFiles, ConfigTexts};
+use super::files::{ConfigFiles, ConfigTexts, is_same_place};
 use super::include::Listing;
 use super::input::{self, Unreadable};
 use super::key::full_key;
@@ -45,11 +45,20 @@ pub(super) struct Layers {
     /// The lists of tables in the files that were read, by name. They become one layer above the files.
     lists: Map<String, Value>,
     texts: BTreeMap<PathBuf, Arc<str>>,
+    /// See [`Sources::optional_file`](crate::Sources::optional_file).
+    optional_file: Option<PathBuf>,
     origins: Origins,
     report: Report,
 }
 
 impl Layers {
+    pub(super) fn with_optional_file(optional_file: Option<PathBuf>) -> Self {
+        Self {
+            optional_file,
+            ..Self::default()
+        }
+    }
+
     /// Adds the file of `--config`, and above it the files that it includes. Returns their texts.
     pub(super) fn files(&mut self, main: &Arc<Path>, source: &ConfigFiles) -> ConfigTexts {
         self.origins.file = Some(main.clone());
@@ -72,6 +81,9 @@ impl Layers {
                 continue;
             }
             let files = source.included(&path).unwrap_or_else(|(what, remedy)| {
+                if self.is_absent_optional_file(&path) {
+                    return Listing::of(vec![path.clone()]);
+                }
                 self.report.incomplete = true;
                 let what = format!("{} {what}", path.display());
                 self.report.error(place, &key, what, remedy);
@@ -123,6 +135,11 @@ impl Layers {
         self.report.files.insert(path.to_path_buf());
         let text = match source.read(path) {
             Ok(text) => text,
+            Err(_) if self.is_absent_optional_file(path) => {
+                // No message may refer to it as the config.
+                self.origins.file.take_if(|main| *main == *path);
+                Arc::from("")
+            }
             Err(Unreadable { what, remedy }) => {
                 let place = Place::File {
                     path: path.clone(),
@@ -140,6 +157,12 @@ impl Layers {
         };
         self.texts.insert(path.to_path_buf(), text.clone());
         self.text(path, &text)
+    }
+
+    fn is_absent_optional_file(&self, path: &Path) -> bool {
+        self.optional_file.as_deref().is_some_and(|optional| {
+            input::exists(path) == Some(false) && is_same_place(path, optional)
+        })
     }
 
     /// As [`Self::file`], for its text.

@@ -130,11 +130,11 @@ pub use http_proxy::{HttpProxy, InvalidHttpProxy};
 pub use include::{Listing, files as list_included, is_included_name, is_listed_name};
 pub use last_read::LastRead;
 pub use lifetimes::{Lifetimes, LifetimesFile};
-pub use load::Sources;
 pub use load::{
     PartialCheck, Resolved, check_without_files, load_at_start, load_expired, load_from,
     load_future_agent, resolve, resolve_with_default_state,
 };
+pub use load::{Sources, load_at_reload};
 pub use loaded::{Loaded, load};
 pub use model::*;
 pub use origins::Origin;

@@ -1,7 +1,7 @@
 //! Loads the layers of a configuration into a validated one.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 
@@ -20,6 +20,7 @@ use super::sharing::{self, Sharing};
 use super::show::InDeclaredOrder;
 use super::snapshot::{SavedSnapshot, SharedFiles};
 use super::spec::NodeSpec;
+use super::tolerance::LostFile;
 use super::{annotate, environment, http_proxy, include, templates};
 
 /// The sources of a configuration. Each can be absent, but not all of them.
@@ -41,6 +42,9 @@ pub struct Sources {
     /// `--config`: a file of at most 8 MiB, in TOML, or in YAML or JSON if its name has such an ending. Paths in it
     /// are relative to its directory.
     pub file: Option<PathBuf>,
+    /// A config file that counts as empty while it does not exist, whether it is `file` or included.
+    #[doc(hidden)]
+    pub optional_file: Option<PathBuf>,
     /// The environment: variables with the prefix `MESH__`, and those that name an HTTP proxy. Paths in
     /// them are relative to the working directory.
     pub env: Vec<(String, String)>,
@@ -132,6 +136,36 @@ pub fn load_from(
     })
 }
 
+/// As [`load_from`], for a running node. It continues without the files of `[sso]` that are deleted or empty, because a
+/// rejected reload would keep their keys and secrets in use.
+pub fn load_at_reload(
+    sources: &Sources,
+    files: &ConfigFiles,
+    replaced: &ReplacedCertificates,
+) -> Result<Resolved, ConfigErrors> {
+    let load = |omitted: &[String]| {
+        let mut checked = check_layers(sources, files, unix_time(), omitted, |check| {
+            check.replaced.clone_from(replaced);
+            follow_host(check);
+        });
+        checked.report.refuse_tolerable();
+        checked
+    };
+    let written = load(&[]);
+    let lost = &written.report.lost_files;
+    if lost.is_empty() {
+        return into_resolved(written);
+    }
+    let omitted: Vec<String> = lost.iter().flat_map(LostFile::omitted_keys).collect();
+    let mut reduced = load(&omitted);
+    // The node must notice when they return.
+    let watched = written.report.files.iter().cloned();
+    reduced.report.files.extend(watched);
+    let warnings = lost.iter().map(|file| Warning::from(file.warning()));
+    reduced.warnings.extend(warnings);
+    into_resolved(reduced).or_else(|_| into_resolved(written))
+}
+
 /// As [`load_from`], for a node that starts. An agent gets its settings despite tolerable errors.
 pub fn load_at_start(sources: &Sources) -> Result<Resolved, ConfigErrors> {
     load_tolerantly(sources, unix_time(), follow_host)
@@ -216,7 +250,7 @@ pub(super) fn merge_layers(
     copy: Option<&SharedFiles>,
     omitted: &[String],
 ) -> (Value, Origins, Report, ConfigTexts) {
-    let mut layers = Layers::default();
+    let mut layers = Layers::with_optional_file(sources.optional_file.clone());
     let main = sources.file.as_deref();
     let texts = main.map(|path| layers.files(&path.into(), files));
     if let Some(copy) = copy {
@@ -349,7 +383,7 @@ fn check_layers(
         check.placeholder_error(&key, form);
     }
     check.files = files.clone();
-    check.main_file.clone_from(&sources.file);
+    check.main_file = origins.file.as_deref().map(Path::to_owned);
     prepare(&mut check);
     check.begin_sharing(copy);
     let mut spec = sections::read(&mut check);

@@ -8,10 +8,11 @@
 //!
 //! Neither reads such a file or accepts such a token. An agent also leaves out the values that [`omitted_keys`] names.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use super::checker::Checker;
 use super::errors::{ConfigError, Place, Report};
+use super::input;
 use super::snapshot::COPY_DIR;
 use super::templates::{self, Form};
 
@@ -25,7 +26,45 @@ pub(super) struct Tolerable {
     is_cause: bool,
 }
 
+/// A file that a key of `[sso]` names, and that is deleted or empty. That is an error, except at a reload.
+#[derive(Debug, Clone)]
+pub(super) struct LostFile {
+    key: String,
+    path: PathBuf,
+}
+
+impl LostFile {
+    /// Returns its key, and those that depend on it.
+    pub(super) fn omitted_keys(&self) -> Vec<String> {
+        let keys = omitted_keys(&self.key);
+        if keys.is_empty() {
+            return vec![self.key.clone()];
+        }
+        keys
+    }
+
+    pub(super) fn warning(&self) -> String {
+        format!(
+            "{} is missing or empty, so the node runs without {}: restore the file, or change the config before the next start",
+            self.path.display(),
+            self.omitted_keys().join(", ")
+        )
+    }
+}
+
 impl Checker<'_> {
+    /// Records the file that `key` names if it is a [`LostFile`].
+    pub(super) fn record_if_lost(&mut self, key: &str, path: &Path, bytes_max: u64) {
+        let is_blank =
+            || input::read_text(path, bytes_max).is_ok_and(|text| text.trim().is_empty());
+        if key.starts_with("sso.") && (input::exists(path) == Some(false) || is_blank()) {
+            self.report.lost_files.push(LostFile {
+                key: key.to_owned(),
+                path: path.to_owned(),
+            });
+        }
+    }
+
     /// Reports a tolerable error at `key`.
     pub(super) fn tolerable_error(&mut self, key: &str, what: String, remedy: &str) {
         self.add_tolerable(key, what, remedy, false);

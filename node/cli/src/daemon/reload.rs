@@ -381,7 +381,7 @@ impl Reloader {
             let at = unix_nanos();
             let mut watched = Vec::from_iter(in_force.iter().map(|file| file.path().to_owned()));
             let ((loaded, auth_files), mut files) = last_read.repeat(|| {
-                let loaded = mesh_config::load_from(&sources, &files, replaced);
+                let loaded = mesh_config::load_at_reload(&sources, &files, &replaced);
                 let auth_files = AuthFiles::read(in_force, &loaded, &may_return);
                 (loaded, auth_files)
             });

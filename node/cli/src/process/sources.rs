@@ -48,6 +48,7 @@ impl SourceArgs {
         Sources {
             role: self.role,
             file: self.config.clone(),
+            optional_file: None,
             join: self.join.clone(),
             allow: allow_rules(&self.allow),
             env: variables(),

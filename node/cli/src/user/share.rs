@@ -138,6 +138,7 @@ fn sources(args: &ShareArgs) -> Sources {
             format!("[::1]:{port}"),
         ],
         file: None,
+        optional_file: None,
         env,
         set: vec![("service".into(), service)],
     }

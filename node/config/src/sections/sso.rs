@@ -338,11 +338,15 @@ fn claims() -> Setting<RequiredClaims> {
 }
 
 fn authorities() -> Setting<Authorities> {
-    path().and_then(|check, key, path| Authorities::load(check, key, &path))
+    path().and_then(|check, key, path| {
+        check.record_if_lost(key, &path, FILE_BYTES_MAX);
+        Authorities::load(check, key, &path)
+    })
 }
 
 pub(super) fn secret_file() -> Setting<SecretFile> {
     path().and_then(|check, key, path| {
+        check.record_if_lost(key, &path, FILE_BYTES_MAX);
         let text = check.read_text(key, &path, FILE_BYTES_MAX)?;
         check.warn_if_readable(key, &path);
         let secret = text.trim();
@@ -357,6 +361,7 @@ pub(super) fn secret_file() -> Setting<SecretFile> {
 
 fn ssh_key_file() -> Setting<SshKey> {
     path().and_then(|check, key, path| {
+        check.record_if_lost(key, &path, FILE_BYTES_MAX);
         let text = check.read_text(key, &path, FILE_BYTES_MAX)?;
         check.warn_if_readable(key, &path);
         match text.parse::<SshKey>() {
@@ -372,6 +377,7 @@ fn ssh_key_file() -> Setting<SshKey> {
 
 fn key_set_file() -> Setting<KeySet> {
     path().and_then(|check, key, path| {
+        check.record_if_lost(key, &path, FILE_BYTES_MAX);
         let text = check.read_text(key, &path, FILE_BYTES_MAX)?;
         match KeySet::parse(text.as_bytes()) {
             Ok(keys) => Some(keys),

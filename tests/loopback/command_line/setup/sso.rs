@@ -155,6 +155,54 @@ fn the_printed_commands_lead_to_a_login() -> Result {
 }
 
 #[test]
+fn a_deleted_file_of_the_signer_gives_no_access_until_it_returns() -> Result {
+    let host = FirstHost::new(Provider::start()?)?;
+    let dir = host.dir.path();
+    host.provider.set(|it| it.secret = Some(SECRET.to_owned()));
+    fs::write(dir.join("secret"), SECRET)?;
+    host.add_ingress("")?;
+    let output = host.setup("--ssh --client-secret-file secret", 0, "wrote")?;
+    host.provider
+        .register(after(&output, "at the provider:\n  ")?);
+    let (_, login) = after(&output, "next: ")?
+        .split_once(' ')
+        .context("no verb")?;
+    let log_in = || Laptop::new()?.login(login);
+    let _proxy = start(dir, &host.starts[0], "proxy started")?;
+    let mut signer = start(dir, &host.starts[1], "connected to a proxy")?;
+    log_in()?.expect(0, "sso-alice")?;
+
+    let move_files = |names: &[&str], from: &Path, to: &Path| {
+        signer.reloads_after(|| {
+            for name in names {
+                fs::rename(from.join(name), to.join(name))?;
+            }
+            Ok(())
+        })
+    };
+    let signer_dir = host.at("signer");
+    move_files(&["sso.toml"], &signer_dir, dir)?;
+    Laptop::new()?.mesh(login, 1, "single sign-on")?;
+    move_files(&["sso.toml"], dir, &signer_dir)?;
+    log_in()?.expect(0, "sso-alice")?;
+
+    let secrets = ["ssh-ca.key", "sso-client-secret"];
+    move_files(&secrets, &signer_dir, dir)?;
+    log_in()?.expect(1, "secret")?;
+    move_files(&secrets, dir, &signer_dir)?;
+    log_in()?.expect(0, "sso-alice")?;
+    signer.wait_for_log("runs without sso.ssh_ca_file")?;
+
+    // 0.6.0 wrote a second comment.
+    let config = host.at("signer/sso.toml");
+    let older = fs::read_to_string(&config)?.replace("[sso]\n", "# To turn logins off\n[sso]\n");
+    fs::write(&config, &older)?;
+    host.setup("", 0, "kept")?;
+    assert_eq!(fs::read_to_string(&config)?, older);
+    Ok(())
+}
+
+#[test]
 fn mistakes_change_nothing_and_runs_can_be_repeated() -> Result {
     let host = FirstHost::new(Provider::start()?)?;
     host.setup("", 2, "with --email")?;

@@ -61,8 +61,10 @@ pub(super) fn run(args: &ServeArgs) -> Result<(), CliError> {
         ));
     }
     let FoundAuthority { authority, dir, .. } = authority_dir::load(args.dir.as_deref())?;
-    let sso_file = Some(dir.join(SSO_FILE)).filter(|file| file.exists());
-    sources.file = sources.file.or_else(|| sso_file.clone());
+    let sso_file = dir.join(SSO_FILE);
+    sources.file.get_or_insert_with(|| sso_file.clone());
+    // Deleting it turns logins off, and creating it turns them on.
+    sources.optional_file = Some(sso_file.clone());
     sources.set.extend(
         args.deny
             .iter()
@@ -85,12 +87,15 @@ pub(super) fn run(args: &ServeArgs) -> Result<(), CliError> {
         }
         let warning = check_trust(&authority, &dir, &common.credentials)?;
         loaded.warnings.extend(warning.map(Warning::from));
-        if let Some(file) = &sso_file
-            && !loaded.texts.keys().any(|read| is_same_place(read, file))
+        if sso_file.exists()
+            && !loaded
+                .texts
+                .keys()
+                .any(|read| is_same_place(read, &sso_file))
         {
             let warning = format!(
                 "{} is ignored because of --config: name it in the key include of that file",
-                file.display()
+                sso_file.display()
             );
             loaded.warnings.push(warning.into());
         }

@@ -1,5 +1,7 @@
 //! The signer's part: its config, the files that this names, and the check of the provider.
 
+use std::path::Path;
+
 use certs::sso::AuthorityPin;
 use mesh_config::setup_layout::may_exist;
 use mesh_config::{Role, Sources};
@@ -21,6 +23,9 @@ use crate::terminal::input::read_input;
 
 const SECRET_FILE: &str = "sso-client-secret";
 const PROVIDER_CA_FILE: &str = "sso-provider-ca.pem";
+
+const HEADER: &str =
+    "# The signer applies changes of this file at once. Append further groups and workloads.\n";
 
 /// The values of `[sso]` that a run takes from the installed file, unless it has their options.
 struct KeptValues<'a> {
@@ -78,8 +83,11 @@ impl Signer {
             keys: &[&[ssh::KEY][..], &web::SIGNER_KEYS].concat(),
             may_replace: args.host.replace,
         };
+        // Other comments at the top are no reason to refuse a file.
+        let header = leading_comments(&config).filter(|_| !is_rewritten);
+        let header = header.as_deref().unwrap_or(HEADER);
         let plan_config = |plan: &mut Plan, scopes: &[String]| {
-            let text = self.config(args, proxies, scopes, &kept);
+            let text = format!("{header}{}", self.config(args, proxies, scopes, &kept));
             let (text, content) = later_keys.merged(&config, text, content);
             plan.file(config.clone(), &text, content, owner);
             text
@@ -175,9 +183,7 @@ impl Signer {
             ("contact", text(args.contact.as_deref())),
             (ssh::KEY, text(kept.ssh_ca_file)),
         ];
-        let mut config =
-            "# The signer applies changes of this file at once. Append further groups and workloads.\n\
-             # To turn logins off, empty it: the signer ignores its removal until a restart.\n[sso]\n".to_owned();
+        let mut config = "[sso]\n".to_owned();
         for (key, value) in keys {
             config.extend(value.map(|value| format!("{key} = {value}\n")));
         }
@@ -192,6 +198,14 @@ impl Signer {
         }
         config
     }
+}
+
+/// Returns the comments with which an installed file begins, without its checksum.
+fn leading_comments(path: &Path) -> Option<String> {
+    let text = read(path).ok()?;
+    let lines = checksum::strip(&text).split_inclusive('\n');
+    let comments: String = lines.take_while(|line| line.starts_with('#')).collect();
+    comments.ends_with('\n').then_some(comments)
 }
 
 /// A client keeps its secret, because the operator has deleted their own file after the first run.
