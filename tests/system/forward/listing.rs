@@ -29,7 +29,7 @@ async fn wait_for_column(mesh: &Forwarding, proxy: usize, expected: &str) -> Res
 async fn streams_are_listed_as_resumable_and_then_as_resumed() -> Result {
     let echo = Service::echo().await?;
     let setup = Setup {
-        proxy: "[[grant]]\nwho = ['user:alice']\nmay = ['read']\n",
+        proxy: "[[grant]]\nwho = ['user:alice']\nmay = ['read', 'dial']\n",
         ..Setup::default()
     };
     let mut mesh = Forwarding::start_as(2, &[echo.rule()], setup)?;

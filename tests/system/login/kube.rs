@@ -7,6 +7,7 @@ use std::process::{ChildStdin, Command};
 
 use anyhow::{Context as _, ensure};
 use certs::{Authority, Kind, Request, Validity};
+use mesh_harness::access::EVERYONE;
 use mesh_harness::binary::{self, Process};
 use mesh_harness::curl::curl;
 use mesh_harness::pki::issue_aged;
@@ -86,6 +87,9 @@ fn groups_and_single_sign_on_reach_kubernetes_through_a_grant() -> Result {
     fleet
         .pki
         .write_user(fleet.dir(), "off", "user:sso-dan,group:dev,sso")?;
+    let without_grants = fs::read_to_string(path)?.replace(EVERYONE, "");
+    fleet.write("proxy-1.toml", &without_grants)?;
+    kube.proxy()?.wait_for_logs("reloaded", 1)?;
     let status = kube.get("oncall", "/api", &[])?;
     assert!(
         status["message"].to_string().contains("no grant of"),
@@ -93,9 +97,9 @@ fn groups_and_single_sign_on_reach_kubernetes_through_a_grant() -> Result {
     );
 
     let grant = "\n[[grant]]\nwho = ['group:dev']\nmay = ['dial']\n";
-    fleet.write("proxy-1.toml", &(fs::read_to_string(path)? + grant))?;
-    kube.proxy()?.signal("HUP")?;
-    kube.proxy()?.wait_for_log("reloaded")?;
+    kube.fleet
+        .write("proxy-1.toml", &(without_grants + grant))?;
+    kube.proxy()?.wait_for_logs("reloaded", 2)?;
     for _ in 0..2 {
         let seen = kube.get("oncall", "/api", &[])?;
         assert_eq!(seen["Impersonate-User"], json!(["mesh:sso-dan"]));

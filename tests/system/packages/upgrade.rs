@@ -19,7 +19,8 @@ pub(crate) fn machine(checkout: &std::path::Path) -> Result<Machine> {
             "proxy",
             "[metrics]\nlisten = \"127.0.0.1:7481\"\n\
              [proxy]\nstate_dir = \"/var/lib/mesh/proxy-1\"\ndrain_notice = \"0s\"\n\
-             [[ingress]]\nkind = \"http\"\nlisten = \"127.0.0.1:8123\"\n",
+             [[ingress]]\nkind = \"http\"\nlisten = \"127.0.0.1:8123\"\n\
+             [[grant]]\nwho = [\"ingress:*\", \"user:*\"]\nmay = [\"dial\"]\n",
         ),
         (
             "a1",

@@ -11,6 +11,9 @@ use super::systemd::checkout;
 const PROXY: &str = "join = 'p1.join'
 [proxy]
 drain_notice = '0s'
+[[grant]]
+who = ['user:alice']
+may = ['dial']
 ";
 
 const AGENT: &str = "join = 'a1.join'

@@ -5,6 +5,7 @@ use std::io::Write as _;
 
 use anyhow::ensure;
 use mesh_harness::Result;
+use mesh_harness::access::EVERYONE;
 use mesh_harness::binary::{self, Process};
 use mesh_harness::sshd::Sshd;
 
@@ -34,7 +35,7 @@ fn a_removed_grant_ends_only_the_shell_of_its_user() -> Result {
     let config = fs::read_to_string(&file)?;
     fs::write(
         file,
-        config + "\n[[grant]]\nwho = ['user:alice']\nmay = ['dial']\n",
+        config.replace(EVERYONE, "") + "\n[[grant]]\nwho = ['user:alice']\nmay = ['dial']\n",
     )?;
     ensure!(bob.wait()?.code() == Some(255), "{}", bob.log());
     bob.wait_for_log("user:bob may not dial")?;

@@ -4,6 +4,7 @@ use std::fs;
 
 use anyhow::ensure;
 use mesh_harness::Result;
+use mesh_harness::access::EVERYONE;
 use mesh_harness::processes::Fleet;
 use serde_json::json;
 
@@ -56,7 +57,10 @@ fn set_service(office: &Office, name: &str, ports: &[u16]) -> Result {
 }
 
 fn append(shared: &Fleet, file: &str, text: &str) -> Result {
-    let config = fs::read_to_string(shared.dir().join(file))?;
+    let mut config = fs::read_to_string(shared.dir().join(file))?;
+    if text == GRANTS {
+        config = config.replace(EVERYONE, "");
+    }
     shared.write(file, &(config + text))
 }
 
