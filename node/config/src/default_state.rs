@@ -47,7 +47,7 @@ impl DefaultStateDir {
 }
 
 fn below_user(identity: &Identity) -> PathBuf {
-    let cluster = unreserved_name(&identity.cluster.to_string());
+    let cluster = unreserved_name(identity.cluster.as_str());
     let name = unreserved_name(identity.name.as_str());
     PathBuf::from_iter(["mesh", "nodes", &cluster, identity.kind.as_str(), &name])
 }

@@ -113,7 +113,7 @@ async fn https_visitors_of_a_cdn_get_the_rules_of_the_https_ingress() -> Result 
         ),
         ingress(secure, &format!("{TLS}\n{TOKEN_AUTH}\n{TRUSTED}\n{rules}")),
         ingress(elsewhere, &format!("{TLS}\n{TRUSTED}")),
-        format!("[[grant]]\nwho = ['ingress:{secure}']\nmay = ['dial']\n"),
+        format!("[[grant]]\nwho = ['ingress:{secure}', 'token:*']\nmay = ['dial']\n"),
         site("open", web.addr, "open = true"),
         site("inherits", web.addr, &format!("ingresses = ['{secure}']")),
         site("tls", tls.addr, https),

@@ -49,7 +49,7 @@ impl Gateways {
         let mut holder = proxy(&fleet, 1).start()?;
         let agent = fleet
             .agent("a1", &[second])
-            .tls(DENY)
+            .tls(if index == 0 { DENY } else { "" })
             .table("agent", "connection_count = 1\nrebalance = false")
             .table("agent", "allow = ['127.0.0.1:*', '[::1]:*', 'localhost:*']")
             .text(&format!(
@@ -146,7 +146,7 @@ pub(super) fn fleet() -> Result<Fleet> {
     Ok(fleet)
 }
 
-/// Begins the config of a proxy of a [`fleet`].
+/// Begins the config of a proxy of a [`fleet`]. Only the first has the deny list, so no other one ends a stream before it.
 pub(super) fn proxy(fleet: &Fleet, index: usize) -> NodeBuilder<'_> {
     fleet
         .proxy(index)

@@ -30,6 +30,8 @@ type Accepted = (u16, io::Result<Box<dyn Socket>>);
 /// The address that could not be bound, and the cause.
 pub(super) type BindError = (SocketAddr, io::Error);
 
+type Ports<S> = Vec<Arc<Port<S>>>;
+
 /// A stream, so that a reload can close the listener while an accept waits.
 type TcpSocket = Mutex<BoxStream<'static, io::Result<Box<dyn Socket>>>>;
 type UdpSocket = Arc<dyn FlowSocket>;
@@ -218,7 +220,7 @@ impl<S> Vacated<S> {
         &mut self,
         context: &IngressContext,
         listen: ListenRange,
-    ) -> Result<(ListenRange, Vec<Arc<Port<S>>>), BindError> {
+    ) -> Result<(ListenRange, Ports<S>), BindError> {
         let mut name = listen;
         let mut ports = Vec::new();
         for address in listen.addresses() {

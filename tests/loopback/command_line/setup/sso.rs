@@ -188,7 +188,7 @@ fn a_deleted_file_of_the_signer_gives_no_access_until_it_returns() -> Result {
 
     let secrets = ["ssh-ca.key", "sso-client-secret"];
     move_files(&secrets, &signer_dir, dir)?;
-    log_in()?.expect(1, "secret")?;
+    log_in()?.expect(1, "invalid_client")?;
     move_files(&secrets, dir, &signer_dir)?;
     log_in()?.expect(0, "sso-alice")?;
     signer.wait_for_log("runs without sso.ssh_ca_file")?;
