@@ -1,5 +1,6 @@
 """Reads files of a volume, in the working directory, while the test replaces them."""
 
+import io
 import mmap
 import os
 import sys
@@ -24,7 +25,7 @@ def first_byte(name):
 def read_both():
     """Each argument is a name, and the size of the version that replaces it."""
     sizes = {name: int(size) for name, size in (argument.split("=") for argument in sys.argv[2:])}
-    files = {name: open(name, "rb", buffering=0) for name in sizes}
+    files = {name: io.FileIO(name) for name in sizes}
     maps = {name: mmap.mmap(file.fileno(), 0, prot=mmap.PROT_READ) for name, file in files.items()}
     for file in files.values():
         assert file.read(4096) == b"a" * 4096
@@ -33,7 +34,7 @@ def read_both():
     for name, size in sizes.items():
         # A link may be cached.
         if os.path.islink(name):
-            wait_for(lambda: first_byte(name) == b"b")
+            wait_for(lambda name=name: first_byte(name) == b"b")
         with open(name, "rb") as new:
             assert new.read() == b"b" * size, name
             assert maps[name][:] == b"a" * SIZE, name
