@@ -259,7 +259,7 @@ impl InboundStream<'_> {
         let trace = router.traces.continue_trace(dial.trace);
         let request = DialRequest {
             entry,
-            claimed: is_cluster.then_some(dial.principal),
+            claimed: is_cluster.then(|| Box::new(dial.principal)),
             protocol: kind.protocol(),
             resumption: resumption.map(Arc::new),
             extensions,

@@ -71,8 +71,9 @@ pub struct DialRequest {
     pub deadline: Duration,
     /// The trace of the dial: all nodes on the path log its id.
     pub trace: TraceContext,
-    /// For a dial from another cluster: the principal there, as that cluster claims. Only for the log.
-    pub claimed: Option<Principal>,
+    /// For a dial from another cluster: the principal there, as that cluster claims. Only for the log. It is boxed
+    /// because it is rare, and each stream holds several copies of its request.
+    pub claimed: Option<Box<Principal>>,
     /// What the certificate of a user of this cluster states.
     pub(crate) attributes: UserAttributes,
     /// For UDP, dial with `Router::dial_flow`.

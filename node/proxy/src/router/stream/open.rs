@@ -320,7 +320,7 @@ impl Streams {
             target: &request.dial_target(),
             principal: &request.principal,
             attributes: &request.attributes,
-            claimed: request.claimed.as_ref(),
+            claimed: request.claimed.as_deref(),
             client: request.client_address(),
             listen,
             site,
