@@ -49,7 +49,6 @@ impl Gateways {
         let mut holder = proxy(&fleet, 1).start()?;
         let agent = fleet
             .agent("a1", &[second])
-            .tls(if index == 0 { DENY } else { "" })
             .table("agent", "connection_count = 1\nrebalance = false")
             .table("agent", "allow = ['127.0.0.1:*', '[::1]:*', 'localhost:*']")
             .text(&format!(
@@ -146,11 +145,11 @@ pub(super) fn fleet() -> Result<Fleet> {
     Ok(fleet)
 }
 
-/// Begins the config of a proxy of a [`fleet`]. Only the first has the deny list, so no other one ends a stream before it.
+/// Begins the config of a proxy of a [`fleet`]. Only the first has the deny list, so no other node ends a stream.
 pub(super) fn proxy(fleet: &Fleet, index: usize) -> NodeBuilder<'_> {
     fleet
         .proxy(index)
-        .tls(DENY)
+        .tls(if index == 0 { DENY } else { "" })
         .table(
             "quic",
             &format!("advertise = '{}'", fleet.proxies[index].quic),
