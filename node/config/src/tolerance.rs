@@ -1,4 +1,4 @@
-//! The errors despite which a node runs, if nobody on its host may be able to correct them.
+//! The errors despite which a node runs, because its host may be out of reach.
 //!
 //! A *tolerable* error concerns text that a node can run without, or take literally: a file that an included directory
 //! does not read, or a placeholder. Checks and reloads refuse it like any other. Two loads only report it:

@@ -134,7 +134,7 @@ pub(super) struct SystemTcp {
     /// The connection has failed. The kernel reports a failure once, to a read or a write; later reads return an end
     /// of file.
     has_failed: bool,
-    /// Tells an admin listener of this host that a node has connected. It is dropped after the stream.
+    /// Shows an admin listener of this host that a node has connected. It is dropped after the stream.
     mark: Option<Mark>,
 }
 

@@ -94,6 +94,12 @@ impl Server {
             ..AdmittedClient::default()
         };
         let ingress = self.ingress.current(local);
+        // Each connection is checked before its dial. An anonymous one needs no copy of its principal for that.
+        if let (Ok(ingress), None) = (&ingress, current.get())
+            && ingress.settings_for(&client)?.config.auth == AuthSpec::Open
+        {
+            return Ok(());
+        }
         let admitted = ingress.and_then(|ingress| ingress.readmit_at_port(&client, local.port()));
         current.check(&self.ingress.context.router, admitted)
     }
