@@ -22,7 +22,7 @@ const BASES: [(&str, &str); 19] = [
     (
         PROXY,
         "quic = {}\nproxy = {}\nlog = {}\nsets = {}\nmetrics.listen = '127.0.0.1:1'\nadmin.listen = '127.0.0.1:2'
-        store.url = 'redb:/store'\ngrant = [{ who = 'user:bob', may = ['read', 'dial'] }]
+        store.url = 'redb:/store'\ngrant = [{ who = 'user:bob', may = ['dial'] }]
         trust = [{ cluster = 'a.example.com', ca = 'a/ca.pem' }]",
     ),
     (PROXY, "ingress = [{ kind = 'http', listen = '127.0.0.1:1', tls = { cert = 'proxy.pem', key = 'proxy.key' } }]"),
@@ -185,6 +185,8 @@ pub(super) fn cases(files: &Files) -> Vec<Case> {
     }
     let (mut keys, mut cases, mut missing) = (Vec::new(), Vec::new(), Vec::new());
     add_leaves(&ROOT, "", &mut keys);
+    // Its default is its only valid value, so it cannot change.
+    keys.retain(|(key, _)| key != "proxy.end_revoked");
     for (key, declared) in keys {
         if cfg!(feature = "kubernetes") || !key.starts_with("kubernetes.") {
             match find_case(files, &bases, &key, declared) {

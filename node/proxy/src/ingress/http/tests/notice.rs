@@ -160,7 +160,7 @@ async fn http2_connections_receive_goaway() {
 }
 
 #[tokio::test]
-async fn a_removed_ingress_announces_the_close_in_open_requests() {
+async fn a_removed_ingress_ends_its_open_requests() {
     let mesh = Mesh::start().await;
     let (arrived, mut arrivals) = tokio::sync::mpsc::channel(1);
     let held = Target::start(move |mut stream, _| {
@@ -174,17 +174,18 @@ async fn a_removed_ingress_announces_the_close_in_open_requests() {
     let mut idle = Http2Client::connect(&mesh).await;
     let _ = idle.get(&target().await).await;
     let mut stream = connect(&mesh).await;
-    let remove = async {
-        let mut request = arrivals.recv().await.unwrap();
-        let mut config = mesh_config::ProxySpec::clone(&mesh.proxy.settings().config());
-        config.ingresses.clear();
-        mesh.proxy.reload_handle().apply(config).unwrap();
-        idle.ends().await;
-        let answer = b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n";
-        request.write_all(answer).await.unwrap();
-    };
-    let (head, ()) = tokio::join!(ask(&mut stream, "a1", &held, "/ HTTP/1.1"), remove);
-    assert!(head.contains(" 200 ") && head.contains(CLOSE), "{head}");
+    let request = format!(
+        "GET /client/a1/http/{}/ HTTP/1.1\r\nHost: localhost\r\n\r\n",
+        held.addr
+    );
+    stream.write_all(request.as_bytes()).await.unwrap();
+    let _unanswered = arrivals.recv().await.unwrap();
+    let mut config = mesh_config::ProxySpec::clone(&mesh.proxy.settings().config());
+    config.ingresses.clear();
+    mesh.proxy.reload_handle().apply(config).unwrap();
+    idle.ends().await;
+    let error = stream.read(&mut [0]).await.unwrap_err();
+    assert_eq!(error.kind(), std::io::ErrorKind::ConnectionReset);
     mesh.stop().await;
 }
 
