@@ -65,6 +65,7 @@ async fn public_means_that_a_client_without_credentials_is_served() -> Result {
         config,
         "[[grant]]\nwho = {who:?}\nmay = ['dial']\nagents = ['a*']\ntargets = ['service:web']"
     )?;
+    config += "[[grant]]\nwho = ['token:alice']\nmay = ['dial']\n";
 
     let no_grant = format!("closed: no grant for ingress:{open}");
     let other_grant = format!("closed: no grant for ingress:{ungranted}");
