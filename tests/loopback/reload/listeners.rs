@@ -15,7 +15,7 @@ use super::support::{EchoConnection, RELOADED, Reloading, agent, port, proxy};
 
 const HEALTH: &[u8] = b"GET /healthz HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
 
-/// One port at all addresses, and at two of them. The second stands for an address that other hosts can reach.
+/// One port at all addresses, and at two of them. The second represents an address that other hosts can reach.
 struct Addresses {
     all: SocketAddr,
     inner: SocketAddr,

@@ -139,7 +139,7 @@ impl Client {
         self.peer.is_some_and(|peer| peer.is_loopback()) && !headers.keys().any(is_forwarded_field)
     }
 
-    /// Whether `address` is that of a trusted proxy which has named no client, and so stands for all its clients.
+    /// Whether `address` is that of a trusted proxy which has named no client, and so represents all its clients.
     pub(super) fn is_front(&self) -> bool {
         self.sender == Sender::Front
     }
