@@ -185,27 +185,23 @@ pub(super) async fn forward_to(
             return;
         }
     };
-    let dialled = context
-        .router
-        .dial_backend(
-            backend,
-            application,
-            actor,
-            client,
-            ingress.entry(site),
-            early,
-        )
-        .await;
-    count(dialled.as_ref().err().map(|error| error.reason));
-    match dialled {
+    let entry = ingress.entry(site);
+    let router = &context.router;
+    let dial = router.dial_backend(backend, application, actor, client, entry, early);
+    // A variable that is borrowed stays in the task until its scope ends, even after a move.
+    let (tunnel, trace) = match dial.await {
         Ok((tunnel, trace)) => {
-            current.set(&context.router, &tunnel);
-            if let Err(error) = ingress.forward(socket, tunnel).await {
-                tracing::debug!(target: LOG_TARGET, listen = %ingress.name, ?peer, trace = %trace.id(), %error, "a connection failed");
-            }
+            current.set(router, &tunnel);
+            (tunnel, trace)
         }
         Err(error) => {
+            count(Some(error.reason));
             tracing::info!(target: LOG_TARGET, listen = %ingress.name, ?peer, trace = %error.trace.id(), %error, "refused a connection");
+            return;
         }
+    };
+    count(None);
+    if let Err(error) = ingress.forward(socket, tunnel).await {
+        tracing::debug!(target: LOG_TARGET, listen = %ingress.name, ?peer, trace = %trace.id(), %error, "a connection failed");
     }
 }
