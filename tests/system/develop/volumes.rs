@@ -170,6 +170,20 @@ fn open_files_survive_a_proxy_drain() -> Result {
 }
 
 #[test]
+fn a_volume_with_secrets_needs_the_right_to_them() -> Result {
+    let mut office = office("")?;
+    office.reconfigure("'/srv/users'", "'/etc/web'")?;
+    let read = "cat /pages/secrets";
+    let mut session = office.session(DEV)?;
+    office.laptop.exits(DEV, &in_session(read), 0, "")?;
+    office.reconfigure("secrets_for", "# secrets_for")?;
+    session.wait_for_log("the volume pages contains secrets")?;
+    let env = "mesh session env a1/web --identity /shared/bob.pem";
+    let withheld = "/pages (needs workload.secrets_for at a1)";
+    office.laptop.exits(DEV, env, 0, withheld)
+}
+
+#[test]
 fn removed_rights_end_a_mount() -> Result {
     let mut office = office("")?;
     let script = "exec 3>>dir/file; echo opened; eventually test -e /shared/removed; /bin/echo late >&3 || cat /pages/index.html | tr a-z A-Z; sleep 1000";

@@ -76,7 +76,7 @@ settings! {
         files: Vec<PathBuf> = Vec::new() => sources(absolute_path("a file")).example(r#"["/etc/web/app.yaml"]"#),
         /// Directories that sessions mount.
         ///
-        /// All users in `who` can read them.
+        /// All users in `who` can read them, but one that contains `secret_files` or `secret_dirs` needs `secrets_for`.
         volumes: Vec<VolumeConfig> = Vec::new() =>
             volumes().example(r#"[{ name = "data", path = "/srv/web", mount = "/var/lib/web", write = false }]"#).live(),
         /// The access of sessions to the persistent volumes of the workload's pod.
@@ -301,6 +301,12 @@ impl WorkloadConfig {
     #[cfg(feature = "testing")]
     pub fn any() -> Self {
         Self::with_defaults(NameOrAny::Any, Vec::new())
+    }
+
+    /// Returns whether one of the table's sources of secrets lies in `volume`, which then needs `secrets_for`.
+    pub fn has_secrets_in(&self, volume: &VolumeConfig) -> bool {
+        let mut sources = self.secret_files.iter().chain(&self.secret_dirs);
+        sources.any(|source| source.starts_with(&volume.path) || volume.path.starts_with(source))
     }
 
     /// Returns whether the table itself offers variables, files or volumes.

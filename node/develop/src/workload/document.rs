@@ -66,7 +66,14 @@ pub(super) fn read(
     let gets_secrets = gets_secrets(workload, user);
     let setting = Remedy::Secrets.name_in(workload);
     let needs_right = format!("needs {setting} at {}", agent.common.name);
-    let volumes = workload.volumes.iter().map(|volume| WorkloadVolume {
+    let (secret_volumes, volumes): (Vec<_>, Vec<_>) = workload
+        .volumes
+        .iter()
+        .partition(|volume| !gets_secrets && workload.has_secrets_in(volume));
+    for volume in secret_volumes {
+        withheld.insert(volume.mount.display().to_string(), needs_right.clone());
+    }
+    let volumes = volumes.into_iter().map(|volume| WorkloadVolume {
         name: volume.name.clone(),
         mount: volume.mount.clone(),
         write: volume.write,

@@ -84,6 +84,14 @@ impl MountKey {
             Err(RequestError(StatusCode::FORBIDDEN, message))
         };
         if let Some(volume) = table.volumes.iter().find(|it| it.name == self.volume) {
+            if table.has_secrets_in(volume) && !self.user.is_in(&table.secrets_for) {
+                let setting = Remedy::Secrets.name_in(&table);
+                let message = format!(
+                    "the volume {} contains secrets, and needs {setting} at {}",
+                    self.volume, agent.name
+                );
+                return Err(RequestError(StatusCode::FORBIDDEN, message));
+            }
             check_write(volume.write, &in_config("write = true in workload.volumes"))?;
             return Ok(MountConfig::Directory(VolumeConfig {
                 write: self.query.write,
