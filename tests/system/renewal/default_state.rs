@@ -114,6 +114,22 @@ fn agents_restart_with_their_renewals_after_their_join_files_have_expired() -> R
 }
 
 #[test]
+fn a_renewal_outlasts_a_join_file_in_memory() -> Result {
+    let cluster = Renewals::new()?;
+    let _nodes = (cluster.proxy()?, cluster.signer()?);
+    install(&cluster, "a1.join", DUE)?;
+    let boot = "mkdir -p ram; mount -t tmpfs none ram; cp etc/a1.join ram";
+    let script = format!("{boot}; mount -t tmpfs none home");
+    let agent = start(&cluster, &script, "--join ram/a1.join", RENEWED)?;
+    ensure!(agent.log().contains("may be lost"), "{}", agent.log());
+    drop(agent);
+
+    start(&cluster, boot, "--join ram/a1.join", RENEWED)?;
+    assert_eq!(renewals_at_home(&cluster)?.len(), 1);
+    Ok(())
+}
+
+#[test]
 fn a_renewal_removes_those_that_have_expired() -> Result {
     let cluster = Renewals::new()?;
     let _nodes = (cluster.proxy()?, cluster.signer()?);

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use certs::{Kind, PEM_BYTES_MAX};
+use mesh_os::fs::is_volatile;
 
 use super::agent::AgentSection;
 use super::kubernetes::KubernetesSection;
@@ -13,6 +14,7 @@ use super::tls::{self, LoadedCredentials, TlsSection};
 use super::{RootSection, join, saved};
 use crate::DefaultStateDir;
 use crate::checker::Checker;
+use crate::last_read::access;
 use crate::role::Role;
 
 const SECRET_KEY: &str = "kubernetes.secret";
@@ -102,6 +104,7 @@ fn apply_state(
             "remove the key",
         );
     }
+    renewal.has_volatile_files = access(loaded.files.cert(), is_volatile).unwrap_or_default();
     let default = default_state(check, &loaded);
     let mut place = save_place(check, &loaded, renewal.state_dir.as_deref());
     if place.is_none() {

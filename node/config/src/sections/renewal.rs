@@ -41,6 +41,9 @@ pub struct RenewalSettings {
     /// Receives renewed certificates if `files` cannot be written.
     #[doc(hidden)]
     pub fallback: Option<StateFile>,
+    /// Whether the configured `files` are in memory or on an overlay, so that the next start may lack a renewal there.
+    #[doc(hidden)]
+    pub has_volatile_files: bool,
     /// Set if the agent has enrolled at this start.
     #[doc(hidden)]
     pub enrolled: Option<Arc<Enrolled>>,
@@ -72,6 +75,7 @@ impl Default for RenewalSettings {
             state_dir: None,
             default_state: None,
             fallback: None,
+            has_volatile_files: false,
             enrolled: None,
             serves: None,
             lifetimes: None,
@@ -89,6 +93,18 @@ impl RenewalSettings {
     /// Lets a signer renew agents for this long after their expiry. Reloads do not change this.
     pub fn set_grace(&mut self, grace: Duration) {
         self.grace_secs = grace.as_secs().try_into().unwrap_or(u32::MAX);
+    }
+
+    /// Whether the next start may lack what the node writes to `files`. A `state_dir` counts as persistent, because an
+    /// overlay can be, and the operator needs a way to state that.
+    #[doc(hidden)]
+    pub fn is_volatile(&self, files: &CredentialFiles) -> bool {
+        match files {
+            CredentialFiles::State(file) => {
+                file.default_dir.as_ref().is_some_and(|dir| dir.is_volatile)
+            }
+            CredentialFiles::Join(_) | CredentialFiles::Separate { .. } => self.has_volatile_files,
+        }
     }
 
     pub(crate) fn reload(&self, new: &mut Self, report: &mut Reloaded) {

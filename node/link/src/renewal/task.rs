@@ -83,7 +83,7 @@ struct CertificateState {
     warnings: Throttle<&'static str>,
     /// Set while the files lack this certificate, with the time of the last attempt to write them.
     unsaved: Option<(Box<Renewed>, Instant)>,
-    /// Whether this certificate is saved only in a default state directory that the next start may not have.
+    /// Whether this certificate is saved only in a place that the next start may not have.
     is_volatile: bool,
     failure: Option<AttemptError>,
 }
@@ -102,16 +102,13 @@ impl CertificateState {
         }
     }
 
-    fn handle_saved(&mut self, written: &CredentialFiles) {
-        let CredentialFiles::State(file) = written else {
-            return;
-        };
-        self.is_volatile = file.default_dir.as_ref().is_some_and(|dir| dir.is_volatile);
+    fn handle_saved(&mut self, written: &CredentialFiles, settings: &RenewalSettings) {
+        self.is_volatile = settings.is_volatile(written);
         if self.is_volatile {
             tracing::warn!(
                 target: LOG_TARGET,
-                "{} is in memory or in the layer of a container, so the renewed certificate may be lost: mount a volume there, or set state_dir",
-                file.path.display()
+                "{} is in memory or on an overlay, so the renewed certificate may be lost: mount a volume there, or set state_dir",
+                written.cert().display()
             );
         }
     }
@@ -191,7 +188,7 @@ impl<N: RenewingNode> Renewer<N> {
                             "saved the renewed certificate to {}",
                             written.cert().display()
                         );
-                        state.handle_saved(&written);
+                        state.handle_saved(&written, &self.node.settings());
                     }
                     Ok(None) => {}
                     Err(_) => state.unsaved = Some((renewed, Instant::now())),
@@ -244,7 +241,7 @@ impl<N: RenewingNode> Renewer<N> {
         state.schedule.handle_renewed(self.clock.unix_time());
         if let Some(files) = self.node.settings().files {
             match self.save(&files, &renewed).await {
-                Ok(Some(written)) => state.handle_saved(&written),
+                Ok(Some(written)) => state.handle_saved(&written, &self.node.settings()),
                 Ok(None) => {}
                 Err(error) => {
                     self.warn_of_unsaved(&files, &error);
@@ -313,13 +310,22 @@ impl<N: RenewingNode> Renewer<N> {
         files: &CredentialFiles,
         renewed: &Renewed,
     ) -> io::Result<Option<CredentialFiles>> {
-        let (replaced, fallback) = (self.history.lock().clone(), self.node.settings().fallback);
+        let replaced = self.history.lock().clone();
+        let settings = self.node.settings();
+        let mut first = files.clone();
+        let mut second = settings.fallback.clone().map(CredentialFiles::State);
+        if let Some(second) = &mut second
+            && settings.is_volatile(&first)
+            && !settings.is_volatile(second)
+        {
+            std::mem::swap(&mut first, second);
+        }
         let write = async |files: &CredentialFiles| {
             let is_written = self.node.save(files, renewed, &replaced).await?;
             io::Result::Ok(is_written.then(|| files.clone()))
         };
-        match (write(files).await, fallback) {
-            (Err(first), Some(file)) => write(&CredentialFiles::State(file))
+        match (write(&first).await, second) {
+            (Err(first), Some(second)) => write(&second)
                 .await
                 .map_err(|error| io::Error::other(format!("{first}, and then {error}"))),
             (result, _) => result,

@@ -130,7 +130,7 @@ kinds! {
     ProxyAddresses = "proxy_addresses", Agent;
     /// The signer refused the last renewal, or its answer was invalid.
     RenewalFailed = "renewal_failed", Agent;
-    /// The renewed certificate is only in memory, or in the layer of a container.
+    /// The renewed certificate is only in memory, or on an overlay.
     RenewalUnsaved = "renewal_unsaved", Agent;
     /// Agents report problems to their proxies.
     AgentProblems = "agent_problems", Mesh;
