@@ -50,7 +50,8 @@ fn start(fleet: &Fleet, uid: u32, config: &str, logged: &str) -> Result<Process>
 #[test]
 fn a_loopback_listener_serves_root_and_its_own_account() -> Result {
     let fleet = Fleet::new(1, 1)?;
-    let (admin, port) = (fleet.proxies[0].admin, free_port()?);
+    let admin = fleet.proxies[0].admin;
+    let port = free_port()?;
     let proxy = fleet
         .proxy(0)
         .listen("admin", admin)

@@ -82,6 +82,7 @@ use self::tls::{TlsKeys, TlsSection};
 use self::transport::TransportSettings;
 use self::trust::TrustSection;
 use self::workload::{SessionsConfig, WorkloadSection};
+use crate::access::missing_grants::Published;
 use crate::api::kube;
 use crate::checker::Checker;
 use crate::declare::{Section as _, section};
@@ -475,4 +476,3 @@ fn check_certified<T: PartialEq + Display>(
         );
     }
 }
-use super::access::missing_grants::Published;

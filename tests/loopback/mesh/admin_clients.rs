@@ -33,7 +33,8 @@ fn default_socket(node: &Process) -> Result<PathBuf> {
 fn changes_through_a_node_are_refused() -> Result {
     let fleet = Fleet::new(1, 2)?;
     let dir = fleet.dir();
-    let (of_proxy, of_agent) = (fleet.proxies[0].admin, free_port()?);
+    let of_proxy = fleet.proxies[0].admin;
+    let of_agent = free_port()?;
     let socket = format!("unix:{}", dir.join("a2.sock").display());
     let mut proxy = fleet.proxy(0).listen("admin", of_proxy);
     let mut ports: Vec<(SocketAddr, String)> = Vec::new();
@@ -116,7 +117,8 @@ async fn a_socket_refuses_pages_of_other_sites() -> Result {
 fn the_wizard_writes_a_socket_and_keeps_an_installed_port() -> Result {
     let dir = tempfile::tempdir()?;
     let dir = dir.path();
-    let (quic, metrics) = (free_port()?, free_port()?.port());
+    let quic = free_port()?;
+    let metrics = free_port()?.port();
     let setup = format!("setup cluster {quic} --cluster example.com --metrics-port {metrics}");
     run(dir, &format!("{setup} --dir new"), 0)?;
     let mut proxy = Process::start(dir, &["--config", "new/proxy-1.toml"])?;

@@ -111,7 +111,8 @@ async fn a_port_stays_open_if_its_wider_address_is_in_use() -> Result {
 async fn another_kind_takes_the_port_and_ends_its_connections() -> Result {
     let pki = Pki::new("test.example.com")?;
     let echo = Service::echo().await?;
-    let [quic, listen] = [free_port()?, free_port()?];
+    let quic = free_port()?;
+    let listen = free_port()?;
     let tcp = proxy(quic, free_port()?) + &port(listen, echo.addr);
     let p1 = Reloading::start(&pki, Kind::Proxy, "p1", &tcp, &[])?;
     let _a1 = Reloading::start(&pki, Kind::Agent, "a1", &agent(&[quic], &echo.rule()), &[])?;
@@ -168,7 +169,8 @@ async fn the_admin_and_metrics_listeners_follow_their_addresses() -> Result {
     let mut a1 = Reloading::start(&pki, Kind::Agent, "a1", &sections, &files)?;
     a1.process.wait_for_log("agent started")?;
     let base = fs::read_to_string(a1.path("node.toml"))?;
-    let (admin, metrics) = (Addresses::new()?, Addresses::new()?);
+    let admin = Addresses::new()?;
+    let metrics = Addresses::new()?;
     let configure = |metrics: SocketAddr, admin: &str| {
         let text = base.replace(&a1.metrics.to_string(), &metrics.to_string()) + admin;
         a1.process

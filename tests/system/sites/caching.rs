@@ -94,7 +94,9 @@ fn responses_that_needed_an_address_are_private() -> Result {
     const FRONT: &str = "trusted_proxies = ['127.0.0.2', '127.0.0.3']";
     let app = application()?;
     let mut mesh = Websites::new()?;
-    let (open, office, by_path) = (mesh.plain, mesh.secure, free_port()?);
+    let open = mesh.plain;
+    let office = mesh.secure;
+    let by_path = free_port()?;
     let with = |name, keys: &str| site(name, app.addr, &format!("open = true\n{keys}"));
     mesh.start(&[
         ingress(open, FRONT),

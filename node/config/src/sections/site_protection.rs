@@ -202,7 +202,8 @@ impl<'a> Protection<'a> {
 }
 
 fn difference(one: &ComparedIngress<'_>, other: &ComparedIngress<'_>) -> String {
-    let (first, second) = (one.spec, other.spec);
+    let first = one.spec;
+    let second = other.spec;
     let first_text = one.protection.describe();
     let second_text = other.protection.describe();
     if first_text != second_text {

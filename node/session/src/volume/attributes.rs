@@ -53,7 +53,8 @@ impl Attributes {
             return id == other;
         }
         let is_between = |value: fn(&Self) -> u64| {
-            let (first, last) = (value(before), value(after));
+            let first = value(before);
+            let last = value(after);
             (first.min(last)..=first.max(last)).contains(&value(self))
         };
         self.kind == before.kind
@@ -113,7 +114,8 @@ mod tests {
 
     #[test]
     fn without_ids_a_growing_file_stays_the_same() {
-        let (before, after) = (file(10, 1, None), file(30, 2, None));
+        let before = file(10, 1, None);
+        let after = file(30, 2, None);
         assert!(file(20, 2, None).is_same_file(&before, &after));
         assert!(!file(31, 2, None).is_same_file(&before, &after));
         assert!(!file(10, 2, None).is_same_file(&before, &before));

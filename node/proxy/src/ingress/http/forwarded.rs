@@ -436,7 +436,8 @@ mod tests {
         let client = ("x-forwarded-for", "127.0.0.1, 192.0.2.1");
         let plain = convert("10.0.0.1", &[client]);
         for name in ADDRESS_FIELDS.into_iter().filter(|name| name.contains('-')) {
-            let (real, claimed) = ((name, "192.0.2.1"), (name, "127.0.0.1"));
+            let real = (name, "192.0.2.1");
+            let claimed = (name, "127.0.0.1");
             assert_eq!(convert("10.0.0.1", &[client, real])[name], "192.0.2.1");
             assert_eq!(convert("10.0.0.1", &[client, claimed]), plain);
             assert_eq!(convert("10.0.0.1", &[client, real, claimed]), plain);
