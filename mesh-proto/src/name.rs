@@ -109,6 +109,23 @@ name! {
     /// The name of a service that an agent offers: one lower-case DNS label.
     ServiceName, "service name", check_label
 }
+
+impl ServiceName {
+    /// Returns the names of which this one may be a port: `db` for `db-5432`, and `dns--infra` for `dns-53-udp--infra`.
+    #[doc(hidden)]
+    pub fn without_port(&self) -> impl Iterator<Item = Self> {
+        let name = self.as_str();
+        name.match_indices('-').filter_map(move |(start, _)| {
+            let numbered = &name[start + 1..];
+            let rest = numbered.trim_start_matches(|digit: char| digit.is_ascii_digit());
+            let has_port = rest.len() < numbered.len();
+            let namespace = rest.strip_prefix("-udp").unwrap_or(rest);
+            (has_port && (namespace.is_empty() || namespace.starts_with("--")))
+                .then(|| [&name[..start], namespace].concat().parse().ok())?
+        })
+    }
+}
+
 name! {
     /// The name under which an ingress knows the holder of a token: one lower-case DNS label.
     TokenName, "token name", check_label

@@ -29,7 +29,7 @@ pub struct NameMatch<'a, T> {
     pub is_catch_all: bool,
     host: &'a str,
     paths: &'a Paths<T>,
-    stems: &'a BTreeSet<String>,
+    table: &'a SiteTable<T>,
 }
 
 impl<T> Default for SiteTable<T> {
@@ -65,7 +65,7 @@ impl<T> SiteTable<T> {
                 is_catch_all: false,
                 host,
                 paths,
-                stems: &self.stems,
+                table: self,
             });
         }
         host.match_indices('.')
@@ -78,7 +78,7 @@ impl<T> SiteTable<T> {
                     is_catch_all: suffix.is_empty(),
                     host,
                     paths: self.wildcards.get(suffix)?,
-                    stems: &self.stems,
+                    table: self,
                 })
             })
     }
@@ -119,7 +119,15 @@ impl<'a, T> NameMatch<'a, T> {
     #[doc(hidden)]
     #[must_use]
     pub fn has_similar_name(&self) -> bool {
-        self.stems.contains(&stem(self.host))
+        self.table.stems.contains(&stem(self.host))
+    }
+
+    /// The sites of the exact name that has `covered` in place of the labels that the wildcard covers.
+    #[doc(hidden)]
+    pub fn sites_beside(&self, covered: &str) -> impl Iterator<Item = &'a T> + use<'a, T> {
+        let domain = self.host.strip_prefix(self.covered).unwrap_or_default();
+        let paths = self.table.exact.get(&[covered, domain].concat());
+        paths.into_iter().flat_map(Paths::values)
     }
 
     /// All sites of this name, at least one, sorted by path.

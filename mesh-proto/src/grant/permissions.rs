@@ -139,6 +139,30 @@ impl<'p, 'a> Permissions<'p, 'a> {
         Err(MissingGrant { cause, grant })
     }
 
+    /// Whether the grants cover a service even if `target` is only its alias `NAME-PORT`.
+    ///
+    /// A pattern such as `service:db-*` matches `db-5432`, but does not show that it leads to `db`. A grant must therefore
+    /// have that alias in full, or cover the name without the port too.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn covers_alias(
+        &self,
+        scope: DialScope<'_>,
+        protocol: IpProtocol,
+        target: &Target,
+    ) -> bool {
+        let Target::Service(name) = target else {
+            return true;
+        };
+        let is_covered = |plain| self.may_dial_in(scope, protocol, Some(&Target::Service(plain)));
+        if name.without_port().all(is_covered) {
+            return true;
+        }
+        let exact = TargetPattern::exactly_by(protocol, target);
+        let has_alias = |grant: &Grant| grant.targets.iter().flatten().any(|own| *own == exact);
+        self.find_grant(scope, &has_alias).is_some()
+    }
+
     /// Returns lists with the positions of the grants that give the principal this permission. None is empty.
     pub(super) fn grants_with(&self, may: Permission) -> impl Iterator<Item = &[usize]> {
         let by_name = self.policy.by_principal.get(&(may, self.principal.kind()));

@@ -224,3 +224,21 @@ fn agent_refs_resolve_to_the_longest_known_cluster() {
         assert_eq!(find(text, known).as_deref(), expected, "{text} {known:?}");
     }
 }
+
+#[test]
+fn only_a_number_before_the_namespace_can_be_a_port() {
+    for (name, expected) in [
+        ("db-5432", &["db"][..]),
+        ("db-db-0-5432", &["db-db-0"]),
+        ("dns-53-udp--infra", &["dns--infra"]),
+        ("a-1--b-2", &["a--b-2", "a-1--b"]),
+        ("db", &[]),
+        ("db-test", &[]),
+        ("db-5432-test", &[]),
+        ("db-5x", &[]),
+    ] {
+        let name: ServiceName = name.parse().unwrap();
+        let plain: Vec<String> = name.without_port().map(|name| name.to_string()).collect();
+        assert_eq!(plain, expected, "{name}");
+    }
+}

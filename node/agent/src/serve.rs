@@ -457,7 +457,7 @@ async fn authorize(
     }
 
     context.share.check(&dial.target)?;
-    targets::refuse_alias(context, dial)?;
+    targets::refuse_alias(context, dial, protocol)?;
 
     let info = || DialInfo {
         agent: dial.agent.clone(),

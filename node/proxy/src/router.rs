@@ -46,6 +46,7 @@ pub(crate) mod stream;
 
 use std::sync::{Arc, OnceLock, Weak};
 
+use mesh_config::AliasRule;
 use mesh_io::changes::Watcher;
 use mesh_io::slots::Slots;
 use mesh_link::dial::EarlyBytes;
@@ -343,6 +344,14 @@ impl Router {
             }
         };
         tracing::trace!(target: LOG_TARGET, trace = %request.trace.id(), agent = %request.agent, ?destination, ?scope, "admitted a dial");
+
+        // Boxed, because it is rare.
+        let without_alias = (!self.grants_cover_alias(request, &destination)).then(|| {
+            let mut restricted = Box::new(request.clone());
+            restricted.extensions.aliases = AliasRule::Forbid;
+            restricted
+        });
+        let request = without_alias.as_deref().unwrap_or(request);
 
         // Only a target of this proxy has no name to search for.
         let Some(name) = destination.name() else {

@@ -42,7 +42,8 @@ pub(super) fn stream_revoked(
 ) -> impl Future<Output = ()> {
     revoked(context, &dial.principal, &dial.trace, move || {
         denied::check_principal(&context.config(), &dial.principal).map_err(Loss::Denied)?;
-        refuse_alias(context, dial).map_err(|refused| Loss::Removed(refused.message))?;
+        refuse_alias(context, dial, IpProtocol::Tcp)
+            .map_err(|refused| Loss::Removed(refused.message))?;
         match peer {
             Reached::Target(peer) => check_target(context, &dial.target, *peer),
             // A listener of the embedding application needs no rule in `agent.allow`.

@@ -107,11 +107,16 @@ pub(super) fn is_exposed(context: &ServeContext, target: &Target) -> bool {
     matches!(target, Target::Service(name) if context.develop.intercepts.exposed(name).is_some())
 }
 
-/// Refuses a dial that forbids aliases, if its target is the alias of a TCP port that was discovered in Kubernetes.
+/// Refuses a dial that forbids aliases, if its target is the alias of a port that was discovered in Kubernetes.
 ///
 /// An *alias* is a second service name of such a port, for example `db-5432` for the only port of `db`. A proxy forbids
-/// aliases if a visitor of a site could otherwise use one to bypass the login of the site for the first name.
-pub(super) fn refuse_alias(context: &ServeContext, dial: &Dial) -> Result<(), Refused> {
+/// aliases if only a pattern of the client's grants covers the target, or if a visitor of a site could use one to bypass
+/// the login of the site for the first name.
+pub(super) fn refuse_alias(
+    context: &ServeContext,
+    dial: &Dial,
+    protocol: IpProtocol,
+) -> Result<(), Refused> {
     if !dial.forbids_alias() {
         return Ok(());
     }
@@ -119,11 +124,13 @@ pub(super) fn refuse_alias(context: &ServeContext, dial: &Dial) -> Result<(), Re
         return Ok(());
     };
     let all = context.develop.kubernetes.services.now();
-    let Some(found) = all.iter().find(|found| found.tcp_alias() == Some(name)) else {
+    let Some(found) = all.iter().find(|found| {
+        found.alias.as_ref() == Some(name) && found.config.protocol.ip_protocol() == protocol
+    }) else {
         return Ok(());
     };
     let message = format!(
-        "`{name}` is an alias of `{}`, and another site may protect that: add a [[site]] for this host name, with the same protection",
+        "`{name}` is an alias of `{}`, which a pattern does not cover: name one of the two in the grant, or give a host name of a wildcard site its own [[site]], with the same protection",
         found.config.name
     );
     Err(Refused::new(Reason::NotAllowed, &message))

@@ -265,6 +265,9 @@ impl Site {
 
     /// Returns the destination for the host of `found`, or `None` if the site does not serve that host, or redirects.
     pub fn backend(&self, found: &NameMatch<'_, Self>) -> Option<Backend> {
+        if self.may_bypass_site(found) {
+            return None;
+        }
         let (agents, target) = self.parts()?;
         Some(Backend {
             agents: agents.fill(found.covered)?,

@@ -85,7 +85,7 @@ impl ProxyReporter {
         names_target: bool,
     ) -> bool {
         let (principal, agent, target) = (&request.principal, &request.agent, &request.target);
-        let (destination, rule) = match self.router.check_access(request) {
+        let (destination, rule) = match self.router.check_access_and_alias(request) {
             Ok(allowed) => allowed,
             Err(refusal) => {
                 steps.add_diagnosis("grant", StepState::Blocked, &refusal.diagnosis);
@@ -149,7 +149,7 @@ impl ProxyReporter {
             };
             let mut other_request = request.clone();
             other_request.target = other.target.clone();
-            if self.router.check_access(&other_request).is_err()
+            if self.router.check_access_and_alias(&other_request).is_err()
                 || !reported.insert(other.to_string())
             {
                 continue;
@@ -182,7 +182,7 @@ impl ProxyReporter {
 
     /// Lists the further grants that allow the dial; after a refusal, the principal's grants that do not cover it.
     fn explain_other_grants(&self, steps: &mut Steps, request: &DialRequest) {
-        let deciding = match self.router.check_access(request) {
+        let deciding = match self.router.check_access_and_alias(request) {
             Ok((_, AllowedBy::Grant(_, position))) => Some(position),
             Ok(_) => return,
             Err(_) => None,

@@ -169,6 +169,35 @@ impl Router {
         Ok((destination, rule))
     }
 
+    /// Whether the grants of an allowed dial also cover its target if that is only an alias. If not, the agent must
+    /// refuse an alias.
+    pub(super) fn grants_cover_alias(&self, request: &DialRequest, to: &Destination) -> bool {
+        let policy = self.settings.policy();
+        let rights = policy.of(&request.principal, &request.attributes);
+        rights.covers_alias(to.scope(&request.agent), request.protocol, &request.target)
+    }
+
+    /// Like [`Self::check_access`], and predicts the answer to an alias if its agent is connected here.
+    pub(crate) fn check_access_and_alias(
+        &self,
+        request: &DialRequest,
+    ) -> Result<(Destination, AllowedBy), Refusal> {
+        let (destination, rule) = self.check_access(request)?;
+        if let Destination::Agent(agent) = &destination
+            && !self.grants_cover_alias(request, &destination)
+            && let Some(services) = self.directory.connections.aliased_services(agent)
+            && let target = request.dial_target()
+            && let Some(service) = services.iter().find(|service| service.alias == target)
+        {
+            let name = &service.name;
+            let why = format!(
+                "{target} is an alias of {name}, which only a pattern covers: name one of the two in the grant"
+            );
+            return Err(Refusal::new(Reason::NotAllowed, why));
+        }
+        Ok((destination, rule))
+    }
+
     /// If the missing grant `ends_default`, it would close the other sites and ports, so their grants are suggested too.
     fn diagnose(&self, missing: &MissingGrant, ends_default: bool) -> Diagnosis {
         if !ends_default {

@@ -19,12 +19,17 @@ may = ["admin", "read", "dial"]
 who = ["user:bob"]
 may = ["dial"]
 agents = ["a*"]
-targets = ["service:db-*"]
+targets = ["service:db-5432"]
 
 [[grant]]
 who = ["user:carol"]
 may = ["dial"]
 agents = ["b*"]
+targets = ["service:db-*"]
+
+[[grant]]
+who = ["user:dave"]
+may = ["dial"]
 targets = ["service:db-*"]
 "#;
 
@@ -78,11 +83,10 @@ fn explain_and_access_name_the_alias_that_a_grant_covers() -> Result {
     let _peer = remote.start(ROOT, "mesh --config /shared/p2.toml", "proxy started")?;
 
     let warning = "user:bob can reach service:db of a1 under its alias, service:db-5432";
-    let note = "note: service:db-* covers service:db of a1 by its alias, service:db-5432";
+    let note = "note: service:db-5432 covers service:db of a1 by its alias, service:db-5432";
     for proxy in ["--proxy 10.99.0.1:7441", "--proxy 10.99.0.1:7442"] {
         let access = format!("mesh access {proxy}");
         remote.sh(ROOT, &format!("eventually '{access} | grep db-5432'"))?;
-        // The pattern covers both names of db-test.
         let notes = remote.sh(ROOT, &format!("{access} | grep alias"))?;
         assert_eq!(notes, note);
         for what in ["a1/service:db", "a1 service:db"] {
@@ -101,6 +105,38 @@ fn explain_and_access_name_the_alias_that_a_grant_covers() -> Result {
         );
     }
     Ok(())
+}
+
+#[test]
+fn a_pattern_covers_an_alias_only_with_its_main_name() -> Result {
+    let (office, _server) = start()?;
+    for name in ["db", "db-2", "db-test"] {
+        set_service(&office, name, &[8080])?;
+    }
+    let config = "[[ingress]]\nkind = 'http'\nlisten = '127.0.0.1:8442'\n\
+        [[grant]]\nwho = ['ingress:*']\nmay = ['dial']\ntargets = ['service:db-*']\n";
+    let shared = &office.shared;
+    // The agent is at p1, which allows everything and is the only one to know the aliases.
+    append(shared, "p2.toml", GRANTS)?;
+    append(shared, "p2.toml", config)?;
+    let remote = &office.remote;
+    let _peer = remote.start(ROOT, "mesh --config /shared/p2.toml", "proxy started")?;
+    let get = |name: &str| format!("curl -fsS 127.0.0.1:8442/client/a1/http/service:{name}/");
+    for name in ["db-test-8080", "db-test", "db-2"] {
+        remote.sh(ROOT, &format!("eventually {}", get(name)))?;
+    }
+    remote.exits(ROOT, &get("db-8080"), 22, "403")?;
+
+    office
+        .proxy
+        .reloads_after(|| append(shared, "p1.toml", GRANTS))?;
+    let explain = "mesh explain a1/service:db-8080 --as user:dave --proxy 10.99.0.1:7441 >&2";
+    remote.exits(
+        ROOT,
+        explain,
+        1,
+        "service:db-8080 is an alias of service:db",
+    )
 }
 
 #[test]

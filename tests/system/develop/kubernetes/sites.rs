@@ -95,5 +95,13 @@ fn a_wildcard_site_does_not_bypass_another_by_an_alias() -> Result {
     }
     remote.exits(ROOT, handshake, 1, "")?;
     let explain = "mesh explain --admin http://127.0.0.1:9000 http://api.apps.localhost:8443 >&2";
-    remote.exits(ROOT, explain, 1, "`api` is an alias of `api-8002`")
+    remote.exits(ROOT, explain, 1, "`api` is an alias of `api-8002`")?;
+
+    // A site for the plain name of a Service protects all its ports.
+    assert_eq!(remote.sh(ROOT, &get("api-8080.apps"))?, "orders");
+    config += "[[site]]\nname = 'api.apps.localhost'\nagent = 'a1'\ntarget = 'service:api'\nallow_from = ['10.0.0.0/8']\n";
+    proxy.reloads_after(|| Ok(fs::write(&path, &config)?))?;
+    remote.exits(ROOT, &get("api-8080.apps"), 22, "404")?;
+    assert_eq!(remote.sh(ROOT, &get("admin-2.apps"))?, "orders");
+    Ok(())
 }

@@ -1,17 +1,15 @@
-//! Keeps a wildcard site from reaching the service of another site by its alias.
+//! Keeps a wildcard site from reaching the service of another site by its alias, or by the name of a port.
 
+use mesh_proto::name::ServiceName;
 use mesh_proto::site::NameMatch;
 
 use super::Site;
-use crate::AliasRule;
+use crate::{AliasRule, AuthSpec};
 
 impl Site {
     /// Returns whether the host of `found` may select a service by its alias. Only agents know aliases, so this errs on the
     /// safe side.
     pub fn alias_rule(&self, found: &NameMatch<'_, Self>) -> AliasRule {
-        let target = self.parts().map(|(_, target)| target);
-        let mut targets = target.into_iter().chain(&self.http_target);
-        let host_selects_target = targets.any(|target| target.fixed().is_none());
         // `admin-80` would bypass the site of `admin`, and `80` would lead `service:web-{}` to `web`.
         let may_be_alias = || {
             let begins_with_digit = found
@@ -19,10 +17,34 @@ impl Site {
                 .starts_with(|first: char| first.is_ascii_digit());
             begins_with_digit || found.has_similar_name()
         };
-        if host_selects_target && may_be_alias() {
+        if self.host_selects_target() && may_be_alias() {
             AliasRule::Forbid
         } else {
             AliasRule::Allow
         }
+    }
+
+    /// Whether the host of `found` is `NAME-PORT`, and a site for `NAME` has a protection that this one lacks.
+    pub(super) fn may_bypass_site(&self, found: &NameMatch<'_, Self>) -> bool {
+        if !self.host_selects_target() || !found.has_similar_name() {
+            return false;
+        }
+        let Ok(name) = found.covered.parse::<ServiceName>() else {
+            return false;
+        };
+        let is_stricter = |other: &Self| {
+            (other.auth != self.auth && other.auth != Some(AuthSpec::Open))
+                || other.allow_from != self.allow_from
+                || other.deny_from != self.deny_from
+                || other.ingresses != self.ingresses
+        };
+        name.without_port()
+            .any(|plain| found.sites_beside(plain.as_str()).any(is_stricter))
+    }
+
+    fn host_selects_target(&self) -> bool {
+        let target = self.parts().map(|(_, target)| target);
+        let mut targets = target.into_iter().chain(&self.http_target);
+        targets.any(|target| target.fixed().is_none())
     }
 }

@@ -44,7 +44,9 @@ impl Listing<'_> {
             }
             for (alias, offers) in covered_aliases(&aliases, target) {
                 for (agent, name) in offers {
-                    if covers(target, name) || !self.has_agent(agents, agent) {
+                    // The agent refuses `NAME-PORT` to a client whose grant only has a pattern for it.
+                    let is_refused = target.contains('*') && alias.len() > name.len();
+                    if is_refused || covers(target, name) || !self.has_agent(agents, agent) {
                         continue;
                     }
                     if notes.len() == NOTES_MAX {

@@ -241,7 +241,7 @@ impl Router {
     /// Checks the deny list, trust and grants as for a new dial, and returns the destination or the text of the
     /// refusal.
     fn check_rights(&self, request: &DialRequest) -> Result<Destination, String> {
-        match self.check_access(request) {
+        match self.check_access_and_alias(request) {
             Ok((destination, _)) => Ok(destination),
             Err(refusal) => Err(refusal.diagnosis.to_string()),
         }
