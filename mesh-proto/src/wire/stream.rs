@@ -113,6 +113,19 @@ impl Dial {
         ext::set(&mut self.ext, tags::dial::NO_ALIAS, &[]);
     }
 
+    /// Like [`Self::forbid_alias`], but only for an alias of the form `NAME-PORT`.
+    #[doc(hidden)]
+    pub fn forbid_port_alias(&mut self) {
+        ext::set(&mut self.ext, tags::dial::NO_ALIAS, &[1]);
+    }
+
+    /// Whether [`Self::forbids_alias`] applies only to an alias of the form `NAME-PORT`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn forbids_only_port_alias(&self) -> bool {
+        ext::get(&self.ext, tags::dial::NO_ALIAS) == Some(&[1])
+    }
+
     /// See [`Self::forbid_alias`].
     #[doc(hidden)]
     #[must_use]

@@ -225,7 +225,7 @@ impl Router {
         now == version
             || (now.destination == version.destination
                 && self.lifecycle.closure().is_none()
-                && self.check_access(request).is_ok())
+                && self.check_access_and_alias(request).is_ok())
     }
 
     /// Returns a watcher of the changes of agents, each of which changes a [`DialVersion`].
@@ -346,9 +346,11 @@ impl Router {
         tracing::trace!(target: LOG_TARGET, trace = %request.trace.id(), agent = %request.agent, ?destination, ?scope, "admitted a dial");
 
         // Boxed, because it is rare.
-        let without_alias = (!self.grants_cover_alias(request, &destination)).then(|| {
+        let is_restricted = request.extensions.aliases == AliasRule::Allow
+            && !self.grants_cover_alias(request, &destination);
+        let without_alias = is_restricted.then(|| {
             let mut restricted = Box::new(request.clone());
-            restricted.extensions.aliases = AliasRule::Forbid;
+            restricted.extensions.aliases = AliasRule::ForbidPort;
             restricted
         });
         let request = without_alias.as_deref().unwrap_or(request);

@@ -171,8 +171,8 @@ fn open_files_survive_a_proxy_drain() -> Result {
 
 #[test]
 fn a_volume_with_secrets_needs_the_right_to_them() -> Result {
-    let mut office = office("")?;
-    office.reconfigure("'/srv/users'", "'/etc/web'")?;
+    let mut office = office("ln -s /etc/web /srv/settings")?;
+    office.reconfigure("'/srv/users'", "'/srv/settings'")?;
     let read = "cat /pages/secrets";
     let mut session = office.session(DEV)?;
     office.laptop.exits(DEV, &in_session(read), 0, "")?;

@@ -129,6 +129,10 @@ pub(super) fn refuse_alias(
     }) else {
         return Ok(());
     };
+    let has_port = name.as_str().len() > found.config.name.as_str().len();
+    if dial.forbids_only_port_alias() && !has_port {
+        return Ok(());
+    }
     let message = format!(
         "`{name}` is an alias of `{}`, which a pattern does not cover: name one of the two in the grant, or give a host name of a wildcard site its own [[site]], with the same protection",
         found.config.name

@@ -38,6 +38,8 @@ pub struct Backend {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum AliasRule {
     Allow,
+    /// Refuses only `NAME-PORT` for the only port of `NAME`.
+    ForbidPort,
     Forbid,
 }
 

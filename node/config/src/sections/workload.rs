@@ -23,8 +23,10 @@ use crate::api::workload::{
 use crate::checker::Checker;
 use crate::declare::settings;
 use crate::errors::quoted;
+use crate::files::resolved;
 use crate::input;
 use crate::key::{Shape, full_key};
+use crate::last_read::access;
 use crate::reload::Reloaded;
 use crate::setting::Setting;
 use crate::values::{boolean, integer, name, path, string};
@@ -122,6 +124,9 @@ pub struct SessionsConfig {
     pub listeners: BTreeMap<ServiceName, SocketAddr>,
     #[doc(hidden)]
     pub workloads: Vec<WorkloadConfig>,
+    /// The paths of the volumes that need `secrets_for`.
+    #[doc(hidden)]
+    pub secret_volumes: BTreeSet<PathBuf>,
 }
 
 /// How clients in the agent's network address a service.
@@ -228,6 +233,11 @@ impl SessionsConfig {
             .into_iter()
             .filter_map(WorkloadSection::build)
             .collect();
+        config.secret_volumes = config
+            .workloads
+            .iter()
+            .flat_map(WorkloadConfig::volumes_with_secrets)
+            .collect();
         config
     }
 
@@ -287,7 +297,10 @@ impl SessionsConfig {
                 "kubernetes.tap",
                 self.kubernetes.tap_image != new.kubernetes.tap_image,
             ),
-            ("workload", self.workloads != new.workloads),
+            (
+                "workload",
+                self.workloads != new.workloads || self.secret_volumes != new.secret_volumes,
+            ),
         ];
         keys.into_iter()
             .filter(|(_, differs)| *differs)
@@ -303,10 +316,23 @@ impl WorkloadConfig {
         Self::with_defaults(NameOrAny::Any, Vec::new())
     }
 
-    /// Returns whether one of the table's sources of secrets lies in `volume`, which then needs `secrets_for`.
-    pub fn has_secrets_in(&self, volume: &VolumeConfig) -> bool {
-        let mut sources = self.secret_files.iter().chain(&self.secret_dirs);
-        sources.any(|source| source.starts_with(&volume.path) || volume.path.starts_with(source))
+    /// Returns the paths of the volumes that overlap the table's sources of secrets, by whichever links. Blocks.
+    fn volumes_with_secrets(&self) -> Vec<PathBuf> {
+        if self.volumes.is_empty() {
+            return Vec::new();
+        }
+        let spellings = |path: &PathBuf| [Some(path.clone()), access(path, resolved)];
+        let sources = self.secret_files.iter().chain(&self.secret_dirs);
+        let sources: Vec<PathBuf> = sources.flat_map(spellings).flatten().collect();
+        let has_secrets = |volume: PathBuf| {
+            let overlaps =
+                |source: &PathBuf| source.starts_with(&volume) || volume.starts_with(source);
+            sources.iter().any(overlaps)
+        };
+        let paths = self.volumes.iter().map(|volume| volume.path.clone());
+        paths
+            .filter(|path| spellings(path).into_iter().flatten().any(has_secrets))
+            .collect()
     }
 
     /// Returns whether the table itself offers variables, files or volumes.

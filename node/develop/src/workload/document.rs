@@ -69,7 +69,7 @@ pub(super) fn read(
     let (secret_volumes, volumes): (Vec<_>, Vec<_>) = workload
         .volumes
         .iter()
-        .partition(|volume| !gets_secrets && workload.has_secrets_in(volume));
+        .partition(|volume| !gets_secrets && sessions.secret_volumes.contains(&volume.path));
     for volume in secret_volumes {
         withheld.insert(volume.mount.display().to_string(), needs_right.clone());
     }

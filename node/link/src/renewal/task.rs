@@ -314,11 +314,11 @@ impl<N: RenewingNode> Renewer<N> {
         let settings = self.node.settings();
         let mut first = files.clone();
         let mut second = settings.fallback.clone().map(CredentialFiles::State);
-        if let Some(second) = &mut second
-            && settings.is_volatile(&first)
-            && !settings.is_volatile(second)
+        // The file in the state directory is found by the certificate that a reboot restores, so that one must stay.
+        if settings.is_volatile(files)
+            && let Some(durable) = second.take_if(|second| !settings.is_volatile(second))
         {
-            std::mem::swap(&mut first, second);
+            first = durable;
         }
         let write = async |files: &CredentialFiles| {
             let is_written = self.node.save(files, renewed, &replaced).await?;

@@ -151,6 +151,9 @@ impl Ingress {
                         .includes(agent, self.context.router.cluster())
             })
         };
+        if site.may_bypass_site(&found) {
+            return Err(SITE_REMOVED.to_owned());
+        }
         let backend = if visit.is_http_target {
             site.http_backend(&found)
         } else {

@@ -188,6 +188,7 @@ impl Router {
             && let Some(services) = self.directory.connections.aliased_services(agent)
             && let target = request.dial_target()
             && let Some(service) = services.iter().find(|service| service.alias == target)
+            && target.to_string().len() > service.name.to_string().len()
         {
             let name = &service.name;
             let why = format!(

@@ -60,7 +60,9 @@ impl DialExtensions {
 
     /// Reads the extensions that `sender` may set.
     pub(super) fn read(dial: &Dial, sender: Neighbour) -> Self {
-        let mut read = Self::new(if dial.forbids_alias() {
+        let mut read = Self::new(if dial.forbids_only_port_alias() {
+            AliasRule::ForbidPort
+        } else if dial.forbids_alias() {
             AliasRule::Forbid
         } else {
             AliasRule::Allow
@@ -90,8 +92,10 @@ impl DialExtensions {
         receiver: Neighbour,
         makes_room: impl FnOnce() -> bool,
     ) -> Dial {
-        if self.aliases == AliasRule::Forbid {
-            dial.forbid_alias();
+        match self.aliases {
+            AliasRule::Allow => {}
+            AliasRule::ForbidPort => dial.forbid_port_alias(),
+            AliasRule::Forbid => dial.forbid_alias(),
         }
         if let Some(client) = self.client.filter(|_| receiver == Neighbour::Peer) {
             dial = dial.with_client(client);

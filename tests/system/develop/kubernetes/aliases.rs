@@ -55,6 +55,10 @@ fn set_service(office: &Office, name: &str, ports: &[u16]) -> Result {
         .iter()
         .map(|port| json!({"protocol": "TCP", "name": format!("http-{port}"), "port": port}))
         .collect();
+    set_ports(office, name, &ports.into())
+}
+
+fn set_ports(office: &Office, name: &str, ports: &serde_json::Value) -> Result {
     let spec = json!({"clusterIP": "127.0.0.1", "ports": ports});
     let event = json!({"type": "ADDED", "object": {"metadata": {"name": name}, "spec": spec}});
     let script = format!("echo '{event}' >>/shared/events");
@@ -113,6 +117,9 @@ fn a_pattern_covers_an_alias_only_with_its_main_name() -> Result {
     for name in ["db", "db-2", "db-test"] {
         set_service(&office, name, &[8080])?;
     }
+    // Its plain name is an alias, and looks like that of a port.
+    let ports = json!([{"protocol": "TCP", "name": "http", "port": 8080}, {"protocol": "TCP", "name": "metrics", "port": 9090}]);
+    set_ports(&office, "db-1", &ports)?;
     let config = "[[ingress]]\nkind = 'http'\nlisten = '127.0.0.1:8442'\n\
         [[grant]]\nwho = ['ingress:*']\nmay = ['dial']\ntargets = ['service:db-*']\n";
     let shared = &office.shared;
@@ -122,7 +129,7 @@ fn a_pattern_covers_an_alias_only_with_its_main_name() -> Result {
     let remote = &office.remote;
     let _peer = remote.start(ROOT, "mesh --config /shared/p2.toml", "proxy started")?;
     let get = |name: &str| format!("curl -fsS 127.0.0.1:8442/client/a1/http/service:{name}/");
-    for name in ["db-test-8080", "db-test", "db-2"] {
+    for name in ["db-test-8080", "db-test", "db-2", "db-1"] {
         remote.sh(ROOT, &format!("eventually {}", get(name)))?;
     }
     remote.exits(ROOT, &get("db-8080"), 22, "403")?;

@@ -3,7 +3,7 @@
 use mesh_proto::name::ServiceName;
 use mesh_proto::site::NameMatch;
 
-use super::Site;
+use super::{Site, SiteIngresses};
 use crate::{AliasRule, AuthSpec};
 
 impl Site {
@@ -25,7 +25,7 @@ impl Site {
     }
 
     /// Whether the host of `found` is `NAME-PORT`, and a site for `NAME` has a protection that this one lacks.
-    pub(super) fn may_bypass_site(&self, found: &NameMatch<'_, Self>) -> bool {
+    pub fn may_bypass_site(&self, found: &NameMatch<'_, Self>) -> bool {
         if !self.host_selects_target() || !found.has_similar_name() {
             return false;
         }
@@ -34,9 +34,10 @@ impl Site {
         };
         let is_stricter = |other: &Self| {
             (other.auth != self.auth && other.auth != Some(AuthSpec::Open))
-                || other.allow_from != self.allow_from
-                || other.deny_from != self.deny_from
-                || other.ingresses != self.ingresses
+                || (other.has_networks()
+                    && (other.allow_from != self.allow_from || other.deny_from != self.deny_from))
+                || (other.ingresses != self.ingresses
+                    && matches!(other.ingresses, SiteIngresses::Named(_)))
         };
         name.without_port()
             .any(|plain| found.sites_beside(plain.as_str()).any(is_stricter))

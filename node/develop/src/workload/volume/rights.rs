@@ -84,7 +84,12 @@ impl MountKey {
             Err(RequestError(StatusCode::FORBIDDEN, message))
         };
         if let Some(volume) = table.volumes.iter().find(|it| it.name == self.volume) {
-            if table.has_secrets_in(volume) && !self.user.is_in(&table.secrets_for) {
+            let has_secrets = agent
+                .config()
+                .sessions
+                .secret_volumes
+                .contains(&volume.path);
+            if has_secrets && !self.user.is_in(&table.secrets_for) {
                 let setting = Remedy::Secrets.name_in(&table);
                 let message = format!(
                     "the volume {} contains secrets, and needs {setting} at {}",
