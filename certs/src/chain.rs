@@ -4,7 +4,31 @@ use rustls_pki_types::CertificateDer;
 use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::ParsedExtension;
 
+use crate::credentials::Pem;
 use crate::identity;
+
+/// The most intermediates in a sequence. Anyone can present one, and each intermediate may cost a signature check.
+const INTERMEDIATES_MAX: usize = 4;
+
+/// Converts a certificate with its intermediates from PEM to a sequence in DER.
+pub(crate) fn to_der_sequence(pem: &str) -> Option<Vec<u8>> {
+    let chain = Pem::new("chain".as_ref(), pem.as_bytes()).certificates().ok()?;
+    Some(yasna::construct_der(|writer| {
+        writer.write_sequence(|fields| {
+            for certificate in &chain {
+                fields.next().write_der(certificate);
+            }
+        });
+    }))
+}
+
+/// Splits the result of [`to_der_sequence`].
+pub(crate) fn from_der_sequence(der: &[u8]) -> Option<Vec<CertificateDer<'static>>> {
+    let chain = yasna::parse_der(der, |reader| {
+        reader.collect_sequence_of(|field| field.read_der().map(CertificateDer::from))
+    });
+    chain.ok().filter(|chain| chain.len() <= 1 + INTERMEDIATES_MAX)
+}
 
 /// Returns the intermediates of `certificate` that are in `known`, its issuer first. A root is not part of a chain.
 pub(crate) fn intermediates(

@@ -48,6 +48,8 @@ mod signatures;
 pub mod ssh;
 #[doc(hidden)]
 pub mod sso;
+#[doc(hidden)]
+pub mod statement;
 mod terms;
 mod text;
 #[doc(hidden)]

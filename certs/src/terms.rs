@@ -37,6 +37,12 @@ pub(crate) enum Oid {
     TicketUsage = 8,
     /// SEQUENCE of four UTF8Strings: the address, the contact, the host and the browser of a ticket.
     Ticket = 9,
+    /// The key usage of a signed statement.
+    StatementUsage = 10,
+    /// The content of a signed statement.
+    Statement = 11,
+    /// [`Terms::has_authority_key`].
+    AuthorityKey = 12,
 }
 
 impl Oid {
@@ -73,6 +79,9 @@ pub struct Terms {
     pub groups: Vec<UserGroup>,
     /// Whether the user has logged in with single sign-on.
     pub is_sso: bool,
+    /// Whether a command with the key of the authority has issued it for its own use. It needs no grant to administer.
+    #[doc(hidden)]
+    pub has_authority_key: bool,
 }
 
 impl Terms {
@@ -97,6 +106,7 @@ impl Terms {
                 .and_then(decode_groups)
                 .unwrap_or_default(),
             is_sso: Oid::SsoUserUsage.is_usage_of(certificate),
+            has_authority_key: value(Oid::AuthorityKey).is_some(),
         }
     }
 
@@ -132,6 +142,7 @@ impl Terms {
                 self.enrolled_by.as_ref().map(yasna::encode_der),
             ),
             (Oid::Groups, encode_groups(&self.groups)),
+            (Oid::AuthorityKey, self.has_authority_key.then(|| yasna::encode_der(&()))),
         ]
         .into_iter()
         .filter_map(|(oid, der)| Some(CustomExtension::from_oid_content(&oid.numbers(), der?)))

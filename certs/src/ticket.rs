@@ -3,20 +3,15 @@
 //! A ticket is a certificate, so deny lists and rotations of the authority apply, and proxies share no secret. Its key
 //! is discarded, and its key usage is its own. It therefore passes nowhere else, and no other certificate passes as one.
 
-use std::path::Path;
-
 use mesh_proto::name::{NodeName, UserGroup};
 use rcgen::{CustomExtension, ExtendedKeyUsagePurpose};
 use rustls_pki_types::{CertificateDer, UnixTime};
 
-use crate::credentials::Pem;
+use crate::chain::{from_der_sequence, to_der_sequence};
 use crate::terms::{Oid, Terms};
 use crate::{
     Authority, AuthorityError, Credentials, Identity, KeyKind, Kind, Validity, identity, leaf,
 };
-
-/// The most intermediates. Anyone can present a ticket, and each one may cost a signature check.
-const INTERMEDIATES_MAX: usize = 4;
 
 /// What the signer states about the visitor of a site.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -89,16 +84,7 @@ impl Ticket {
     /// Converts the result of [`Self::sign`] to the input of [`Self::verify`]: a sequence of certificates in DER.
     #[must_use]
     pub fn pem_to_der(pem: &str) -> Option<Vec<u8>> {
-        let chain = Pem::new(Path::new("ticket"), pem.as_bytes())
-            .certificates()
-            .ok()?;
-        Some(yasna::construct_der(|writer| {
-            writer.write_sequence(|fields| {
-                for certificate in &chain {
-                    fields.next().write_der(certificate);
-                }
-            });
-        }))
+        to_der_sequence(pem)
     }
 
     /// Verifies a ticket against the authorities and the cluster of `own`.
@@ -110,14 +96,9 @@ impl Ticket {
         own: &Credentials,
         now: UnixTime,
     ) -> Result<VerifiedTicket, TicketError> {
-        let chain = yasna::parse_der(der, |reader| {
-            reader.collect_sequence_of(|field| field.read_der().map(CertificateDer::from))
-        });
-        let chain = chain.map_err(|_| TicketError::Malformed)?;
+        let chain = from_der_sequence(der).ok_or(TicketError::Malformed)?;
         let (leaf, intermediates) = chain.split_first().ok_or(TicketError::Malformed)?;
-        let claimed =
-            read(leaf, own.identity()).filter(|_| intermediates.len() <= INTERMEDIATES_MAX);
-        let claimed = claimed.ok_or(TicketError::Malformed)?;
+        let claimed = read(leaf, own.identity()).ok_or(TicketError::Malformed)?;
         own.anchors().verify_path(leaf, intermediates, now)?;
         Ok(claimed)
     }

@@ -48,6 +48,8 @@ pub mod allow;
 pub mod backoff;
 pub mod close;
 #[doc(hidden)]
+pub mod denials;
+#[doc(hidden)]
 pub mod diagnosis;
 #[doc(hidden)]
 pub mod distance;

@@ -33,6 +33,8 @@
 pub mod acme;
 pub(crate) mod codec;
 pub mod control;
+#[doc(hidden)]
+pub mod denials;
 mod ext;
 mod flow;
 pub mod frame;

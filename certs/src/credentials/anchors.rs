@@ -176,6 +176,7 @@ impl webpki::ExtendedKeyUsageValidator for ClientUsage {
             Oid::SsoUserUsage,
             Oid::SsoServerUsage,
             Oid::TicketUsage,
+            Oid::StatementUsage,
         ]
         .map(Oid::bytes);
         let mut result = Ok(());

@@ -5,6 +5,7 @@
 
 use std::net::SocketAddr;
 
+use super::denials::DenialStatus;
 use super::{PeerChanged, Profile};
 use crate::name::{AgentName, ServiceName};
 
@@ -28,6 +29,8 @@ pub enum PeerUpdate {
         /// Those of the grants, and of the sites.
         config: Option<[[u8; 32]; 2]>,
     },
+    /// The sender's deny list has changed.
+    Denials(DenialStatus),
     /// The sender's report about its snapshot, in JSON.
     SnapshotReport(Vec<u8>),
     /// Whether all connections of an agent to the sender are silent.
@@ -53,9 +56,9 @@ pub enum PeerUpdate {
 /// A list that travels in parts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PeerList {
-    /// The sender's deny list.
+    /// The lines that the sender denies. Only for a proxy that has no [`PeerUpdate::Denials`].
     Denied,
-    /// The deny entries that the sender relays to its source or to its followers.
+    /// Like [`Self::Denied`], for the lines that the receiver enforces if it is the sender's source or follower.
     Relayed,
     /// The summary of the sender's access rules.
     Access,
@@ -96,6 +99,7 @@ impl PeerUpdate {
                 }
                 frame
             }
+            Self::Denials(status) => bare(profile).with_denial_status(status),
             Self::SnapshotReport(json) => bare(profile).with_snapshot_report(&json),
             Self::Silence { agent, is_silent } => {
                 PeerChanged::of_silence(profile, &agent, is_silent)
@@ -138,6 +142,7 @@ impl PeerUpdate {
                 deny_list,
                 config,
             }),
+            frame.denial_status().map(Self::Denials),
             frame
                 .snapshot_report()
                 .map(|json| Self::SnapshotReport(json.to_vec())),

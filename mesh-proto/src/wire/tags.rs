@@ -9,13 +9,14 @@
 //! | `NAME = 1;` | Any other tag. Its methods are beside the frame. |
 
 use super::acme::AcmeReport;
+use super::denials::DenialStatus;
 use super::{
     AgentHello, Connections, Dial, Leaving, Members, OpenControl, OpenFind, Opened, PeerHello,
     Profile, Refused, Service, Services, TakenForDead,
 };
 
 /// A value of a tag that has a fixed size.
-trait FixedValue: Sized {
+pub(super) trait FixedValue: Sized {
     fn to_bytes(self) -> Vec<u8>;
     /// Returns `None` if there are not exactly as many bytes.
     fn from_bytes(bytes: &[u8]) -> Option<Self>;
@@ -124,6 +125,9 @@ tags! {
 
     /// A flag: the check only measures the distance.
     PROBE = 2;
+
+    /// A flag: an exchange of deny lists follows.
+    DENIALS = 3;
 }
 
 tags! {
@@ -214,6 +218,10 @@ tags! {
 
     /// In the answer to an agent's check, the number of its connected processes, as one byte.
     PROCESSES = 11;
+
+    /// The proxy accepts the exchange of deny lists that the stream has requested.
+    #[doc(hidden)]
+    DENIALS = 12 => exchanging_denials, exchanges_denials;
 }
 
 tags! {
@@ -318,6 +326,10 @@ tags! {
 
     /// The round trips between the sender and its peers.
     ROUND_TRIPS = 7;
+
+    /// The status of the proxy's deny list.
+    #[doc(hidden)]
+    DENIAL_STATUS = 8 => with_denial_status, denial_status: DenialStatus;
 }
 
 tags! {
@@ -378,6 +390,10 @@ tags! {
     /// A part of the deny entries that a source or a follower does not have from the receiver, and relays to it, in the
     /// form of `DENY_PART`.
     RELAYED_PART = 15;
+
+    /// The status of the sender's deny list. A proxy whose hello lacks it exchanges only lines.
+    #[doc(hidden)]
+    DENIAL_STATUS = 16 => with_denial_status, denial_status: DenialStatus;
 }
 
 tags! {

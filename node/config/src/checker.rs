@@ -56,6 +56,8 @@ pub(super) struct Checker<'a> {
     pub(super) sets: Arc<Sets>,
     /// The deny entries in the join file.
     pub(super) join_denials: Vec<DenyEntry>,
+    /// The signed records of the cluster's deny list in the join file.
+    pub(super) join_records: Vec<Vec<u8>>,
     /// Returns the default of `quic.shards` for a proxy.
     pub(super) proxy_shards: fn() -> u16,
     /// Returns whether this system has a feature.
@@ -87,6 +89,7 @@ impl<'a> Checker<'a> {
             named: NamedFiles::default(),
             sets: Arc::default(),
             join_denials: Vec::new(),
+            join_records: Vec::new(),
             proxy_shards: || 1,
             is_supported: mesh_os::Feature::is_supported,
             memory_limit_bytes: None,

@@ -4,8 +4,8 @@ mod digest;
 
 use std::collections::BTreeSet;
 use std::fmt;
-use std::ops::Bound;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::UNIX_EPOCH;
 
 use certs::{
@@ -63,10 +63,28 @@ impl DenyEntry {
         entry.map_err(InvalidDenyEntry)
     }
 
-    /// Whether the entry has the name of a proxy, of any cluster.
-    pub fn names_proxy(&self) -> bool {
-        matches!(self, Self::Identity(who) | Self::IssuedBefore(who, _) if who.kind == Kind::Proxy)
+    /// Whether the entry has the name of a proxy of `cluster`.
+    pub fn names_proxy_of(&self, cluster: &Cluster) -> bool {
+        matches!(self, Self::Identity(who) | Self::IssuedBefore(who, _) if is_proxy_of(who, cluster))
     }
+
+    /// Like [`Self::names_proxy_of`], but also for a serial number, which does not show the kind of its certificate.
+    pub fn may_cover_proxy_of(&self, cluster: &Cluster) -> bool {
+        self.names_proxy_of(cluster) || matches!(self, Self::Serial(_))
+    }
+
+    /// Returns the line as an operator of `own` writes it.
+    pub fn to_short(&self, own: &Cluster) -> String {
+        let line = self.to_string();
+        match line.strip_prefix(&format!("spiffe://{own}/")) {
+            Some(rest) => rest.replacen('/', ":", 1),
+            None => line,
+        }
+    }
+}
+
+fn is_proxy_of(who: &Identity, cluster: &Cluster) -> bool {
+    who.kind == Kind::Proxy && who.cluster == *cluster
 }
 
 /// Writes a line that [`DenyEntry::parse`] accepts in any cluster.
@@ -84,28 +102,63 @@ impl fmt::Display for DenyEntry {
     }
 }
 
-/// The denied identities and certificates, and the file that they are from.
+/// The identities and certificates that a node denies.
 #[derive(Debug, Clone, Default)]
 pub struct DenyList {
+    /// The file of `tls.deny`.
     pub file: Option<PathBuf>,
+    /// Its lines.
     pub entries: BTreeSet<DenyEntry>,
+    /// The records of the cluster's list that the node's join file has.
+    pub signed_records: Vec<Vec<u8>>,
+    /// The entries of the cluster's list. Only a running node has them.
+    pub shared: Option<Arc<SharedDenials>>,
+}
+
+/// The entries of the [cluster's list](mesh_proto::denials).
+#[derive(Debug)]
+pub struct SharedDenials {
+    pub cluster: Cluster,
+    pub signed: BTreeSet<DenyEntry>,
+    /// They never cover a proxy of `cluster`, so that a stolen one cannot split the mesh.
+    pub unsigned: BTreeSet<DenyEntry>,
 }
 
 impl DenyList {
     /// Returns a list with one entry.
     pub fn of(entry: DenyEntry) -> Self {
+        Self::from_entries([entry].into())
+    }
+
+    pub fn from_entries(entries: BTreeSet<DenyEntry>) -> Self {
         Self {
-            file: None,
-            entries: [entry].into(),
+            entries,
+            ..Self::default()
         }
+    }
+
+    /// Returns the sets of entries, without those that do not count against `who`.
+    fn sets_for(&self, who: Option<&Identity>) -> impl Iterator<Item = &BTreeSet<DenyEntry>> {
+        let shared = self.shared.as_deref();
+        let unsigned = shared.filter(|list| !who.is_some_and(|who| is_proxy_of(who, &list.cluster)));
+        [&self.entries]
+            .into_iter()
+            .chain(shared.map(|list| &list.signed))
+            .chain(unsigned.map(|list| &list.unsigned))
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.sets_for(None).all(BTreeSet::is_empty)
+    }
+
+    /// Returns the entries of the file and of the cluster's list.
+    pub fn all(&self) -> BTreeSet<&DenyEntry> {
+        self.sets_for(None).flatten().collect()
     }
 
     /// Returns a line for each entry.
     pub fn to_text(&self) -> String {
-        self.entries
-            .iter()
-            .map(|entry| format!("{entry}\n"))
-            .collect()
+        self.all().iter().map(|entry| format!("{entry}\n")).collect()
     }
 
     /// Returns the identities that are denied with all their certificates.
@@ -118,16 +171,18 @@ impl DenyList {
 
     /// Whether an identity is denied with all its certificates.
     pub fn has_identity(&self, who: &Identity) -> bool {
-        self.entries.contains(&DenyEntry::Identity(who.clone()))
+        let entry = DenyEntry::Identity(who.clone());
+        self.sets_for(Some(who)).any(|set| set.contains(&entry))
     }
 
     /// Whether the list has the entry, or the same `issued-before` with a later time.
     pub fn includes(&self, entry: &DenyEntry) -> bool {
         let DenyEntry::IssuedBefore(who, _) = entry else {
-            return self.entries.contains(entry);
+            return self.sets_for(None).any(|set| set.contains(entry));
         };
         let last = DenyEntry::IssuedBefore(who.clone(), i64::MAX);
-        self.entries.range(entry..=&last).next().is_some()
+        self.sets_for(Some(who))
+            .any(|set| set.range(entry..=&last).next().is_some())
     }
 
     /// Whether any entry covers these credentials.
@@ -152,26 +207,24 @@ impl DenyList {
         let own = Enrolment::of(certificate).map(|enrolment| enrolment.serial);
         own.or_else(|| Terms::of(certificate).enrolled_by)
             .is_some_and(|serial| {
-                self.entries
-                    .contains(&DenyEntry::EnrolledBy(without_leading_zeros(serial)))
+                self.includes(&DenyEntry::EnrolledBy(without_leading_zeros(serial)))
             })
     }
 
     /// Whether a `serial` or `issued-before` entry covers the certificate.
     pub fn covers(&self, certificate: &Inspection) -> bool {
+        let who = if let Subject::Identity(who) = &certificate.subject {
+            Some(who)
+        } else {
+            None
+        };
         let by_serial = serial(&certificate.serial).map(DenyEntry::Serial);
-        if by_serial.is_some_and(|entry| self.entries.contains(&entry)) {
+        if by_serial.is_some_and(|entry| self.sets_for(who).any(|set| set.contains(&entry))) {
             return true;
         }
-        let Subject::Identity(who) = &certificate.subject else {
-            return false;
-        };
-        let issued = certificate.not_before.saturating_add(BACKDATED_SECS);
-        let [from, to] = [issued, i64::MAX].map(|time| DenyEntry::IssuedBefore(who.clone(), time));
-        let mut later = self
-            .entries
-            .range((Bound::Excluded(from), Bound::Included(to)));
-        later.next().is_some()
+        // An entry covers the certificates from before its time.
+        let later = certificate.not_before.saturating_add(BACKDATED_SECS + 1);
+        who.is_some_and(|who| self.includes(&DenyEntry::IssuedBefore(who.clone(), later)))
     }
 }
 
@@ -317,10 +370,7 @@ mod tests {
             ("serial 8f", false),
         ] {
             let entries = lines.lines().map(|line| parse(line).unwrap()).collect();
-            let list = DenyList {
-                file: None,
-                entries,
-            };
+            let list = DenyList::from_entries(entries);
             assert_eq!(list.covers(&certificate), is_covered, "{lines}");
         }
     }

@@ -6,6 +6,7 @@
 use std::path::Path;
 
 use certs::PEM_BYTES_MAX;
+use data_encoding::BASE64;
 use serde::Serialize;
 use toml::{Table, Value};
 
@@ -17,6 +18,9 @@ const VERSION: i64 = 1;
 
 /// Begins a line with an entry of a deny list. It is a comment, because earlier releases reject unknown keys.
 const DENIAL_PREFIX: &str = "# deny: ";
+
+/// The same for a signed record of the cluster's deny list, in Base64.
+const RECORD_PREFIX: &str = "# record: ";
 
 /// The contents of a join file. It does not implement `Debug` or `Display`, because it contains a
 /// private key.
@@ -31,10 +35,15 @@ pub struct JoinFile {
     pub ca: String,
     /// The private key of the certificate, PEM.
     pub key: String,
-    /// The deny entries that a follower enforces until it has a copy of its source's config.
+    /// The deny entries that version 0.6.0 has written. A follower enforces them until it has a copy of its source's
+    /// config.
     #[doc(hidden)]
     #[serde(skip)]
     pub denials: Vec<String>,
+    /// The signed records of the cluster's deny list.
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub signed_records: Vec<Vec<u8>>,
 }
 
 /// An error in a join file. It quotes no part of the file except names of keys.
@@ -62,6 +71,7 @@ impl JoinFile {
             ca,
             key,
             denials: Vec::new(),
+            signed_records: Vec::new(),
         }
     }
 
@@ -78,6 +88,9 @@ impl JoinFile {
         // They come first, so that a file that has lost them by being cut off is invalid.
         for entry in &self.denials {
             text.extend([DENIAL_PREFIX, entry, "\n"]);
+        }
+        for record in &self.signed_records {
+            text.extend([RECORD_PREFIX, &BASE64.encode(record), "\n"]);
         }
         text.push_str(&toml::to_string_pretty(self)?);
         Ok(text)
@@ -180,9 +193,12 @@ impl JoinFile {
         let comments = plain
             .lines()
             .take_while(|line| line.is_empty() || line.starts_with('#'));
+        let records = comments.clone().filter_map(|line| line.strip_prefix(RECORD_PREFIX));
+        let records = records.filter_map(|text| BASE64.decode(text.as_bytes()).ok());
         let denials = comments.filter_map(|line| line.strip_prefix(DENIAL_PREFIX));
         Ok(Self {
             denials: denials.map(str::to_owned).collect(),
+            signed_records: records.collect(),
             ..Self::new(proxies, ca, cert, key)
         })
     }

@@ -119,7 +119,7 @@ pub use checker::LINES_FILE_BYTES_MAX;
 pub use cores::DefaultShards;
 pub use default_state::DefaultStateDir;
 pub use deny_list::InvalidDenyEntry;
-pub use deny_list::{DenyEntry, DenyList};
+pub use deny_list::{DenyEntry, DenyList, SharedDenials};
 pub use errors::{ConfigError, ConfigErrors, Place, Warning, WarningKind, truncated};
 pub use files::{ConfigFiles, ConfigTexts, ReloadTrigger, is_same_place};
 pub use filter::log_filter_warning;

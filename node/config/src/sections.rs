@@ -368,6 +368,9 @@ fn read_common(
     check_certified(check, "name", name.flatten(), &common.name);
     check_certified(check, "cluster", cluster.flatten(), &common.cluster);
     spec.deny = deny.flatten()?;
+    if !check.join_records.is_empty() {
+        Arc::make_mut(&mut spec.deny).signed_records = std::mem::take(&mut check.join_records);
+    }
     Some(CommonSpec {
         quic: quic?,
         log: log.build()?,

@@ -176,10 +176,7 @@ impl SavedSnapshot {
             .deny
             .lines()
             .filter_map(|line| DenyEntry::parse(line, cluster).ok());
-        DenyList {
-            file: None,
-            entries: entries.collect(),
-        }
+        DenyList::from_entries(entries.collect())
     }
 }
 

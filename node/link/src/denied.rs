@@ -1,10 +1,19 @@
-//! Denied identities and certificates: the node rejects those in `tls.deny` although they are valid. The list may
-//! change while connections are open.
+//! Denied identities and certificates: the node rejects those in the cluster's list and in its `tls.deny`, although they
+//! are valid. Both may change while connections are open.
+//!
+//! | file | contents |
+//! |---|---|
+//! | `list.rs` | the node's copy of the cluster's list |
+//! | `exchange.rs` | merges it with those of other nodes |
+//! | `storage.rs` | saves it |
+//! | `rules.rs` | its hashes and signatures |
+//! | `matches.rs` | finds the connections that an entry covers |
 
-mod add;
-mod adopted;
-mod file;
+mod exchange;
+mod list;
 mod matches;
+mod rules;
+mod storage;
 
 use certs::{Identity, Inspection, Kind, Subject};
 use mesh_config::{NodeSpec, RoleConfig};
@@ -12,14 +21,16 @@ use mesh_proto::name::Cluster;
 use mesh_proto::principal::Principal;
 use rustls_pki_types::CertificateDer;
 
-pub use self::add::{AddEntryError, DenyAdditions};
-pub use self::adopted::{AdoptedDenials, AdoptedList};
-pub use self::file::Repetition;
+pub use self::list::{AddEntryError, DenialRole, Denials};
 pub use self::matches::matches;
+pub use self::rules::{Authorities, id_of, sign};
+pub use self::storage::FILE_NAME;
 use crate::connections::TrackedConnection;
 use crate::quic::{Connection, identity};
 
-/// The path at which the signer accepts an entry from a proxy.
+const LOG_TARGET: &str = "node::denied";
+
+/// The path at which the signer accepts an entry from a proxy of version 0.6.0.
 pub const SIGNER_PATH: &str = "/deny";
 
 /// Checks that the config does not deny an identity.
@@ -29,7 +40,7 @@ pub const SIGNER_PATH: &str = "/deny";
 pub fn check(spec: &NodeSpec<impl RoleConfig>, who: &Identity) -> Result<(), String> {
     if spec.deny.has_identity(who) {
         return Err(format!(
-            "{who} is denied by {} (tls.deny in its config)",
+            "{who} is denied by {} (tls.deny in its config, or the cluster's deny list)",
             spec.common().name
         ));
     }
@@ -44,12 +55,12 @@ pub fn check_certificate(
     spec: &NodeSpec<impl RoleConfig>,
     certificate: &CertificateDer<'_>,
 ) -> Result<(), String> {
-    if spec.deny.entries.is_empty() {
+    if spec.deny.is_empty() {
         return Ok(());
     }
     if spec.deny.covers_enrolment(certificate) {
         return Err(format!(
-            "this enrolment file and its agents are denied by {} (tls.deny in its config): \
+            "this enrolment file and its agents are denied by {} (tls.deny in its config, or the cluster's deny list): \
              give the agent a new file of `mesh certs bundle enrol`, empty its state directory, and restart it",
             spec.common().name
         ));
@@ -62,7 +73,7 @@ pub fn check_certificate(
     }
     if spec.deny.covers(&certificate) {
         return Err(format!(
-            "the certificate {}{owner} is denied by {} (tls.deny in its config)",
+            "the certificate {}{owner} is denied by {} (tls.deny in its config, or the cluster's deny list)",
             certificate.serial,
             spec.common().name
         ));
@@ -89,7 +100,7 @@ pub fn check_connection(
     spec: &NodeSpec<impl RoleConfig>,
     connection: &Connection,
 ) -> Result<(), String> {
-    if spec.deny.entries.is_empty() {
+    if spec.deny.is_empty() {
         return Ok(());
     }
     let certificate = identity::certificate(connection).ok_or("the peer sent no certificate")?;
@@ -114,7 +125,7 @@ pub fn check_with_successor(
 /// # Errors
 /// Returns the reason, for both sides to read.
 pub fn check_principal(spec: &NodeSpec<impl RoleConfig>, who: &Principal) -> Result<(), String> {
-    if spec.deny.entries.is_empty() {
+    if spec.deny.is_empty() {
         return Ok(());
     }
     identity_of(who, &spec.common().cluster).map_or(Ok(()), |who| check(spec, &who))

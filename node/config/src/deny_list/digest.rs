@@ -1,4 +1,4 @@
-//! The digest by which proxies compare their deny lists. Its input is part of the protocol, and must not change.
+//! The digest by which a proxy of version 0.6.0 compares deny lists. Its input is part of the protocol, and must not change.
 
 use data_encoding::HEXLOWER;
 
@@ -8,7 +8,7 @@ use crate::secret::{Digest, digest_of};
 impl DenyList {
     /// Returns the SHA-256 hash of the entries' canonical lines, sorted by their bytes.
     pub fn digest(&self) -> Digest {
-        let mut lines: Vec<String> = self.entries.iter().map(canonical_line).collect();
+        let mut lines: Vec<String> = self.all().into_iter().map(canonical_line).collect();
         lines.sort();
         digest_of(lines.concat().as_bytes())
     }

@@ -16,8 +16,9 @@ use crate::origins::Origins;
 use crate::sections::ROOT;
 
 /// The files that nodes write to the top of their state directories.
-const STATE_FILES: [&str; 5] = [
+const STATE_FILES: [&str; 6] = [
     "agents.json",
+    "denials.json",
     "history.json",
     "proxies.json",
     "snapshot.json",

@@ -33,6 +33,7 @@ pub(super) fn load(
             .into_iter()
             .chain(check.first_contact_denials())
             .collect(),
+        ..DenyList::default()
     };
     if list.denies(own?) {
         check.warn(KEY, "denies this node itself, which has no effect here");

@@ -53,7 +53,7 @@ pub(super) fn load(
     let Some((
         credentials,
         JoinFile {
-            proxies, denials, ..
+            proxies, denials, signed_records, ..
         },
     )) = read(check, &path, content, is_saved)
     else {
@@ -84,6 +84,7 @@ pub(super) fn load(
     }
     // Later versions may have further kinds of entries.
     let cluster = &credentials.identity().cluster;
+    check.join_records = signed_records;
     check.join_denials = denials
         .iter()
         .flat_map(|line| DenyEntry::parse(line, cluster))

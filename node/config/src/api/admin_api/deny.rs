@@ -6,7 +6,7 @@ use mesh_proto::name::NodeName;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-/// `GET /api/v1/deny`: the nodes that need a new entry of `tls.deny`.
+/// `GET /api/v1/deny`: which proxies have this node's deny list.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub struct DenyScope {
     /// The name of this node.
@@ -18,6 +18,58 @@ pub struct DenyScope {
     pub absent: BTreeMap<String, Vec<String>>,
     /// Whether this proxy has a route to the signer. `null` at an agent, and if `tls.renew` is off.
     pub signer: Option<bool>,
+    /// The state of the list at each of `proxies`.
+    #[serde(default)]
+    pub delivery: BTreeMap<String, DenyDelivery>,
+}
+
+/// Whether a proxy has the deny list of the one that reports.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum DenyDelivery {
+    /// It enforces the same list, and has saved it.
+    Saved,
+    /// It enforces the same list, but cannot save it.
+    Unsaved,
+    /// Its list differs, or is being saved.
+    Pending,
+    /// It is not connected, or does not answer.
+    Unreachable,
+    /// Its version has no list of the cluster.
+    Unsupported,
+}
+
+/// `POST /api/v1/deny/list`
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+pub struct DenyChanges {
+    /// Lines in the syntax of `tls.deny`, without comments.
+    #[serde(default)]
+    pub entries: Vec<String>,
+    /// Denials and liftings that the key of the CA has signed, in Base64.
+    #[serde(default)]
+    pub signed: Vec<String>,
+}
+
+/// `GET /api/v1/deny/list`
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub struct ListedDenials {
+    /// The cluster to which the list belongs.
+    pub cluster: String,
+    /// Sorted by their entries. Several can have the same one.
+    pub denials: Vec<ListedDenial>,
+}
+
+/// A denial in the cluster's list.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub struct ListedDenial {
+    /// A line in the syntax of `tls.deny`.
+    pub entry: String,
+    /// A decimal number that distinguishes the denials of one entry. It is 0 for a line of a file.
+    pub nonce: String,
+    /// Who has made it, where and when. Only a signature proves that.
+    pub origin: String,
+    /// Whether the key of the CA has signed it. Only then does it count against a proxy of the cluster.
+    pub is_signed: bool,
 }
 
 /// `POST /api/v1/deny`
@@ -25,7 +77,7 @@ pub struct DenyScope {
 pub struct DenyRequest {
     /// A line of the file, without a comment.
     pub entry: String,
-    /// Changes the list of the signer instead of this proxy's.
+    /// Has no effect, because the signer receives the whole list.
     #[serde(default)]
     pub signer: bool,
 }
@@ -37,7 +89,7 @@ pub struct DenyRequest {
 pub struct DenyQuery {
     /// A line of the file, without a comment.
     pub entry: String,
-    /// Also queries the peers, for `listed_at`.
+    /// Also queries the peers, for their matches and for `listed_at`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub peers: bool,
 }
@@ -55,9 +107,12 @@ pub struct DenyMatches {
     pub is_enrolment_file: bool,
     /// The node has the entry already.
     pub is_listed: bool,
-    /// With `peers`, those that have it in their files.
+    /// With `peers`, those that have saved it.
     #[serde(default)]
     pub listed_at: BTreeSet<String>,
+    /// The connected agents whose version has no list of the cluster. With `peers`, the most at any proxy.
+    #[serde(default)]
+    pub older_agents: usize,
 }
 
 /// The query of `GET /api/v1/person`, and the request that the proxy sends to the signer for it.
@@ -79,4 +134,14 @@ pub struct Person {
 
 impl DenyMatches {
     pub const CONNECTED_MAX: usize = 1000;
+
+    /// Adds the matches at another proxy.
+    pub fn merge(&mut self, other: Self) {
+        let room = Self::CONNECTED_MAX.saturating_sub(self.connected.len());
+        self.connected.extend(other.connected.into_iter().take(room));
+        self.enrolled_by.extend(other.enrolled_by.into_iter().take(room));
+        self.is_known_agent |= other.is_known_agent;
+        self.is_enrolment_file |= other.is_enrolment_file;
+        self.older_agents = self.older_agents.max(other.older_agents);
+    }
 }

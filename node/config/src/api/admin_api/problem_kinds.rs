@@ -71,7 +71,7 @@ kinds! {
     /// Services fail their [health checks](http.md#health-checks), or the identity provider [rejects the client
     /// secret](../guides/sso.md#if-it-does-not-work). The agent shows the error.
     HealthChecks = "health_checks", Both;
-    /// New entries of the deny list are [only in memory](../ALERTS.md#meshdenialsunsaved).
+    /// The deny list is [only in memory, or its file is damaged](../ALERTS.md#meshdenialsunsaved).
     DenialsUnsaved = "denials_unsaved", Both;
     /// A [source or follower](follow.md) is not in step: it is starting, lacks its source or a follower, has rejected a
     /// snapshot, cannot save one, is behind, or sees a second source.
@@ -79,8 +79,8 @@ kinds! {
     /// A connected peer has had [other grants, sites, tokens or client
     /// CAs](../operate/running.md#find-proxies-that-missed-a-change) for a minute.
     AccessDiffers = "access_differs", Proxy;
-    /// A connected peer has had a [different deny list](../ALERTS.md#meshdenylistsdiffer) for a minute, or has had
-    /// entries that this proxy does not enforce since they connected.
+    /// A connected peer has had a [different deny list](../ALERTS.md#meshdenylistsdiffer) for a minute, entries apply
+    /// only at this proxy, or the list is full.
     DenyListsDiffer = "deny_lists_differ", Proxy;
     /// Sites are [unavailable](#site-health).
     SitesUnavailable = "sites_unavailable", Proxy;
