@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use mesh_config::{AgentSpec, AuthFiles, DenyList, Reloaded};
 use mesh_develop::DevelopContext;
+use mesh_link::denied::{Authorities, DenialRole, Denials};
 use mesh_link::observe::problems::{LastReload, Rejection};
 use mesh_link::renewal::RenewalHistory;
 use mesh_pool::{PoolContext, PoolParts};
@@ -35,7 +36,18 @@ impl AgentContext {
         share: Option<ShareOptions>,
     ) -> Arc<Self> {
         let renewals = RenewalHistory::new(&config.renewal);
-        let pool = PoolContext::new(parts, config, None, CancellationToken::new());
+        let role = if config.renewal.serves.is_some() {
+            DenialRole::Signer
+        } else {
+            DenialRole::Agent
+        };
+        let cluster = config.common.cluster.clone();
+        let authorities = Authorities::Own(config.common.credentials.clone());
+        let denials = Denials::new(role, cluster, authorities, config.deny.clone());
+        let pool = PoolContext::new(parts, config, None, denials, CancellationToken::new());
+        let live = pool.config.clone();
+        pool.denials
+            .enforce_with(move |deny| live.edit(|config| config.deny = deny.clone()));
         let develop = DevelopContext::new(&pool);
         let identity = IdentityContext::new(pool.clone(), develop.kubernetes.clone());
         Arc::new(Self {
@@ -69,15 +81,16 @@ impl AgentContext {
         reloaded
     }
 
-    /// Applies a deny list, and nothing else.
-    pub fn revoke(&self, deny: &Arc<DenyList>) {
-        self.identity
-            .denials
-            .apply(Some(deny.clone()), |deny| self.pool.set_deny_list(&deny));
+    /// Applies the lines of `tls.deny`, and nothing else.
+    pub fn revoke(&self, local: &Arc<DenyList>) {
+        self.pool.denials.reload(Some(local.clone()), None, |deny| {
+            self.pool.config.edit(|config| config.deny = deny.clone());
+        });
     }
 
-    fn replace_config(&self, loaded: Option<Arc<DenyList>>, config: AgentSpec) {
-        self.identity.denials.apply(loaded, |deny| {
+    fn replace_config(&self, local: Option<Arc<DenyList>>, config: AgentSpec) {
+        let authorities = Authorities::Own(config.common.credentials.clone());
+        self.pool.denials.reload(local, Some(authorities), |deny| {
             self.pool.config.replace(AgentSpec { deny, ..config });
         });
     }

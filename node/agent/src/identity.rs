@@ -4,9 +4,11 @@
 //! |---|---|
 //! | `renewal.rs` | renews the agent's certificate |
 //! | `applicant.rs` | reaches the signer without a valid certificate |
+//! | `denials.rs` | loads and saves the cluster's deny list |
 //! | `signer/` | signs the certificates of others, also after single sign-on |
 
 pub mod applicant;
+pub(crate) mod denials;
 pub(crate) mod renewal;
 pub(crate) mod signer;
 
@@ -17,7 +19,6 @@ use mesh_config::AgentSpec;
 use mesh_config::api::expiry::Lifetime;
 use mesh_develop::kubernetes::KubernetesState;
 use mesh_io::live::Live;
-use mesh_link::denied::{AddEntryError, DenyAdditions, Repetition};
 use mesh_pool::PoolContext;
 use mesh_proto::name::ServiceName;
 
@@ -26,14 +27,13 @@ use self::signer::Signer;
 /// The state that the renewal and the signer share.
 #[derive(Debug)]
 pub(crate) struct IdentityContext {
-    pub(crate) denials: Arc<DenyAdditions>,
     pub(crate) signer: Option<Arc<Signer>>,
     /// The errors of the signer's services, which check their own health.
     pub(crate) service_errors: Arc<Live<BTreeMap<ServiceName, String>>>,
     /// The validity of the certificate in the agent's files, while a renewed one is only in memory.
     pub(crate) outdated_files: Live<Option<Lifetime>>,
     pool: Arc<PoolContext>,
-    /// Saves a renewed certificate in the agent's Secret.
+    /// Saves a renewed certificate and the deny list in the agent's Secret.
     kubernetes: Arc<KubernetesState>,
 }
 
@@ -41,24 +41,12 @@ impl IdentityContext {
     pub(crate) fn new(pool: Arc<PoolContext>, kubernetes: Arc<KubernetesState>) -> Arc<Self> {
         let config = pool.config();
         Arc::new(Self {
-            denials: Arc::new(DenyAdditions::new(
-                pool.cluster.clone(),
-                config.deny.clone(),
-            )),
             signer: Signer::new(&config.renewal),
             service_errors: Arc::new(Live::new(BTreeMap::new())),
             outdated_files: Live::new(None),
             pool,
             kubernetes,
         })
-    }
-
-    /// Adds an entry to `tls.deny` on behalf of `who`.
-    pub(crate) async fn deny(&self, entry: &str, who: &str) -> Result<(), AddEntryError> {
-        let enforce = |deny| self.pool.set_deny_list(&deny);
-        self.denials
-            .add(entry, who, Repetition::MovesTime, enforce)
-            .await
     }
 
     fn config(&self) -> Arc<AgentSpec> {

@@ -7,7 +7,7 @@ use mesh_config::api::admin_api::{
     StatusFields, Traffic,
 };
 use mesh_config::{DenyEntry, InvalidDenyEntry};
-use mesh_link::denied::{self, AddEntryError};
+use mesh_link::denied::{self, Denials};
 use mesh_link::observe::problems::{dropped_log_lines, expiring_certificates, slow_readers};
 use mesh_proto::pool::Failover;
 use mesh_proto::transport_selection::PacketTransport;
@@ -37,9 +37,9 @@ impl AgentReporter {
         Ok(denied::matches(&self.context.config(), &entry, &certificates).await)
     }
 
-    /// Adds an entry to `tls.deny` on behalf of `who`.
-    pub async fn deny(&self, entry: &str, who: &str) -> Result<(), AddEntryError> {
-        self.context.identity.deny(entry, who).await
+    /// Returns the agent's copy of the cluster's deny list.
+    pub fn denials(&self) -> &Arc<Denials> {
+        &self.context.pool.denials
     }
 
     /// Returns the agent's traffic.
@@ -124,7 +124,7 @@ impl AgentReporter {
     /// Returns the current problems, the worst first.
     pub fn problems(&self) -> Vec<Problem> {
         let context = &self.context;
-        let mut problems = Vec::from_iter(context.identity.denials.problem());
+        let mut problems = context.pool.denials.problems();
         problems.extend(context.last_reload.problems());
         problems.extend(context.pool.problems.described());
         let (counts, failing) = (

@@ -27,7 +27,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::context::AgentContext;
-use crate::identity::{renewal, signer};
+use crate::identity::{denials, renewal, signer};
 use crate::report::AgentReporter;
 use crate::serve::embedded::{ListenError, Listener};
 use crate::serve::health;
@@ -163,7 +163,7 @@ impl Agent {
             .unwrap_or_else(Handle::current);
         let mut background = Tasks::new("background work of an agent");
         background.spawn_on(context.pool.budget.clone().enforce(), &first);
-        background.spawn_on(context.identity.denials.clone().save(), &first);
+        background.spawn_on(denials::persist(context.identity.clone()), &first);
         let renewals = context.renewals.clone();
         background.spawn_on(renewal::run(context.identity.clone(), renewals), &first);
         background.spawn_on(health::run(context.serve.health.clone()), &first);

@@ -63,7 +63,7 @@ pub(super) use self::files_container::{FilesError, exec_files};
 use self::pod::Selection;
 pub(super) use self::pod::{MountPoints, PodContents, PodFile, PodVolume, Variable};
 pub(super) use self::port_forward::PodConnection;
-pub use self::secret::save as save_in_secret;
+pub use self::secret::{save as save_in_secret, save_denials};
 use self::server::{ApiConnector, ApiServer};
 pub use self::services::{DiscoveredService, port_choices};
 

@@ -13,8 +13,11 @@
 
 mod addresses;
 
+use std::time::Duration;
+
 use certs::{Credentials, ForeignAuthority};
 use futures_util::TryFutureExt as _;
+use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use mesh_config::AgentSpec;
 use mesh_config::api::expiry::Lifetime;
@@ -26,6 +29,7 @@ use mesh_link::denied;
 use mesh_link::quic::endpoint::EndpointParts;
 use mesh_link::quic::{CloseReason, Connection, ConnectionError, frames, identity};
 use mesh_proto::close::CloseCode;
+use mesh_proto::denials::Scope;
 use mesh_proto::name::{NodeName, ServiceName};
 use mesh_proto::pool::RoundTrips;
 use mesh_proto::refusal::Reason;
@@ -33,7 +37,7 @@ use mesh_proto::wire::{
     AgentFrame, AgentHello, Answer, Open, OpenControl, ProxyFrame, ProxyHello, Service, WireError,
 };
 use parking_lot::Mutex;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use self::addresses::resolve_new;
 use super::{PoolContext, PoolOwner};
@@ -41,6 +45,9 @@ use super::{PoolContext, PoolOwner};
 /// The longest duration of one attempt, in multiples of `quic.handshake_timeout`, so that a proxy with many
 /// unresponsive addresses does not delay dials of other proxies.
 const ATTEMPT_TIMEOUTS: u32 = 4;
+
+/// The time limit for the exchange of deny lists with a denied proxy.
+const DENIED_EXCHANGE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A connection on which the proxy's hello has arrived. The proxy has registered the agent, and may open streams.
 pub(super) struct NewProxyConnection {
@@ -192,6 +199,54 @@ pub(super) async fn measure(
     .await
 }
 
+/// Returns the results of all configured addresses that can be resolved.
+pub(super) async fn resolve_configured(context: &PoolContext) -> Vec<Remote> {
+    let config = context.config();
+    let timeout = config.common.quic.handshake_timeout;
+    let resolved = Mutex::default();
+    let names = config.proxies.iter();
+    let usage = AddressUse::Configured;
+    join_all(names.map(|name| resolve_new(context, name, usage, timeout, &resolved))).await;
+    resolved.into_inner()
+}
+
+/// Merges the deny list with that of the proxy at `remote`, unless that is `unwanted`. The connection has a new source
+/// port, and does not register the agent.
+pub(super) async fn exchange_denials(
+    context: &PoolContext,
+    remote: Remote,
+    unwanted: Option<&NodeName>,
+) -> Result<(), FailedAttempt> {
+    let config = context.config();
+    let authority = foreign_authority(context)?;
+    let connector = connector(context, &config, authority.as_ref(), remote);
+    let until = Instant::now() + config.common.quic.handshake_timeout;
+    let pending = PendingProxyConnection::establish(context, connector, until).await?;
+    match identity::identity(&pending.dialled.connection) {
+        Ok(reached) if unwanted == Some(&reached.name) => Err(pending.decline(&reached.name).await),
+        Ok(_) | Err(_) => pending.exchange_denials(context).await,
+    }
+}
+
+/// Prepares the handshake with one address. `authority` is set for a tunnel.
+fn connector<'a>(
+    context: &'a PoolContext,
+    config: &'a AgentSpec,
+    authority: Option<&'a ForeignAuthority>,
+    remote: Remote,
+) -> Connector<'a> {
+    let parts = EndpointParts {
+        network: &*context.network,
+        random: &context.random,
+        clock: &context.clock,
+        credentials: &config.common.credentials,
+        config: &config.common.quic,
+        keys: &context.keys,
+    };
+    let role = authority.map_or(ClientRole::Agent, ClientRole::Tunnel);
+    Connector::new(&context.transports, parts, role, remote)
+}
+
 /// Returns the authority of the other cluster, if the pool is that of a tunnel. Fails if that cluster is not trusted.
 fn foreign_authority(context: &PoolContext) -> Result<Option<ForeignAuthority>, FailedAttempt> {
     let untrusted = || {
@@ -217,16 +272,7 @@ async fn attempt<'a, T, F: Future<Output = Result<T, FailedAttempt>>>(
     expected: &(dyn Fn(&Remote) -> Option<&'a NodeName> + Sync),
     finish: impl Fn(PendingProxyConnection<'a>) -> F,
 ) -> Result<T, FailedAttempt> {
-    let parts = EndpointParts {
-        network: &*context.network,
-        random: &context.random,
-        clock: &context.clock,
-        credentials: &config.common.credentials,
-        config: &config.common.quic,
-        keys: &context.keys,
-    };
-    let role = authority.map_or(ClientRole::Agent, ClientRole::Tunnel);
-    let timeout = parts.config.handshake_timeout;
+    let timeout = config.common.quic.handshake_timeout;
     let end = Instant::now() + timeout * ATTEMPT_TIMEOUTS;
 
     let resolved = Mutex::default();
@@ -238,7 +284,7 @@ async fn attempt<'a, T, F: Future<Output = Result<T, FailedAttempt>>>(
     let handshake = |remote: Remote| {
         let proxy = expected(&remote);
         let is_remembered = remote.is_remembered();
-        let mut connector = Connector::new(&context.transports, parts, role, remote);
+        let mut connector = connector(context, config, authority, remote);
         connector.proxy = proxy;
         let until = end.min(Instant::now() + timeout);
         Box::pin(PendingProxyConnection::establish(context, connector, until)).map_err(
@@ -266,8 +312,8 @@ async fn attempt<'a, T, F: Future<Output = Result<T, FailedAttempt>>>(
 
 /// A connection to a proxy whose handshake is complete, and on which no hello has been sent yet.
 ///
-/// [`Self::establish`] creates it. One of [`Self::greet`], [`Self::probe`] and [`Self::decline`] consumes it, and only
-/// a successful `greet` leaves the connection open.
+/// [`Self::establish`] creates it. Each other method consumes it, and only a successful [`Self::greet`]
+/// leaves the connection open.
 struct PendingProxyConnection<'a> {
     connector: Connector<'a>,
     dialled: Dialled,
@@ -308,6 +354,9 @@ impl<'a> PendingProxyConnection<'a> {
         }
 
         if let Err(why) = denied::check_connection(&context.config(), &dialled.connection) {
+            // The proxy may have the record that lifts its denial, which a later attempt then benefits from.
+            let exchange = context.denials.exchange(&dialled.connection, Scope::Signed);
+            let _ = timeout(DENIED_EXCHANGE_TIMEOUT, Box::pin(exchange)).await;
             connect::close(&dialled.endpoint, CloseCode::Untrusted, &why).await;
             let message = format!("rejected the proxy at {remote}: {why}");
             return Err(FailedAttempt::new(ConnectErrorKind::Untrusted, message));
@@ -341,6 +390,16 @@ impl<'a> PendingProxyConnection<'a> {
         let result = result.map_err(|error| FailedAttempt::at(&self.connector, &error));
         connect::close(&self.dialled.endpoint, CloseCode::Done, "").await;
         result
+    }
+
+    /// Merges the deny lists, and closes the connection.
+    async fn exchange_denials(self, context: &PoolContext) -> Result<(), FailedAttempt> {
+        let denials = &context.denials;
+        let exchange = denials.exchange(&self.dialled.connection, denials.scope());
+        let is_complete = exchange.await;
+        connect::close(&self.dialled.endpoint, CloseCode::Done, "").await;
+        let failed = || FailedAttempt::new(ConnectErrorKind::Failed, "the exchange failed".into());
+        is_complete.then_some(()).ok_or_else(failed)
     }
 
     /// Ends the connection to a proxy that is not wanted. It ends as a probe, so that the proxy logs no warning.

@@ -6,11 +6,12 @@
 
 use std::sync::Arc;
 
-use mesh_config::{AgentSpec, DenyList};
+use mesh_config::AgentSpec;
 use mesh_io::clock::WallClock;
 use mesh_io::live::Live;
 use mesh_io::net::Network;
 use mesh_link::connect::{RememberedAddresses, Transports};
+use mesh_link::denied::Denials;
 use mesh_link::drain::DrainGate;
 use mesh_link::hooks::Hooks;
 use mesh_link::observe::metrics::NodeMetrics;
@@ -63,6 +64,8 @@ pub struct PoolContext {
     pub cluster: Cluster,
     /// The other cluster, if this is the pool of a tunnel.
     pub(super) foreign: Option<Arc<ForeignCluster>>,
+    /// The deny list of that cluster. The pool's creator loads it, and puts it into `config`.
+    pub denials: Arc<Denials>,
     /// The state machine that decides which proxies to connect to.
     pub state: Arc<PoolState>,
     /// The open connections.
@@ -101,6 +104,7 @@ impl PoolContext {
         parts: PoolParts,
         config: AgentSpec,
         foreign: Option<Arc<ForeignCluster>>,
+        denials: Arc<Denials>,
         cut: CancellationToken,
     ) -> Arc<Self> {
         let cluster = match &foreign {
@@ -123,6 +127,7 @@ impl PoolContext {
             config: live,
             cluster,
             foreign,
+            denials,
             network: parts.network,
             random: parts.random,
             clock: parts.clock,
@@ -143,11 +148,6 @@ impl PoolContext {
     /// Returns the current config.
     pub fn config(&self) -> Arc<AgentSpec> {
         self.config.now()
-    }
-
-    /// Replaces the deny list, and disconnects the proxies in it.
-    pub fn set_deny_list(&self, deny: &Arc<DenyList>) {
-        self.config.edit(|config| config.deny = deny.clone());
     }
 
     /// Completes when the agent leaves, and accepts no more dials.

@@ -29,6 +29,7 @@
 //! | `clones.rs` | reports of other processes with the agent's identity |
 //! | `problems.rs` | the problems that the agent reports to its proxies |
 //! | `address_check.rs` | checks that the configured addresses still lead to a proxy |
+//! | `denial_check.rs` | fetches the deny list from another proxy, because a revoked one withholds it |
 //! | `tunnel.rs`, `foreign.rs` | runs the pool of a tunnel; the owner of such a pool |
 //! | `metrics.rs` | the metrics |
 //!
@@ -44,6 +45,7 @@ mod clones;
 mod connect;
 pub mod connections;
 mod context;
+mod denial_check;
 pub mod dialer;
 mod failures;
 pub mod foreign;
@@ -93,6 +95,15 @@ pub async fn run(context: Arc<PoolContext>, owner: Arc<dyn PoolOwner>, shards: V
     let mut leaving = context.leaving.subscribe();
     let mut config_changes = context.config.changes();
     let mut shards = shards.iter().cycle();
+
+    // The saved list may deny the proxy that answers first.
+    tokio::select! {
+        biased;
+        () = context.denials.loaded() => {}
+        () = context.cut.cancelled() => {}
+        _ = leaving.wait_for(Option::is_some) => {}
+    }
+    tasks.spawn(denial_check::run(context.clone()));
 
     while leaving.borrow_and_update().is_none() && !context.cut.is_cancelled() {
         let (actions, due_probe, wake_at) = pool.poll(context.config().rebalance);

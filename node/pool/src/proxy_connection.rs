@@ -6,6 +6,7 @@
 //!   connects to another cluster as an agent would;
 //! - reports the proxy's frames and the [silences](mesh_proto::silence) of the path to the pool's state machine,
 //!   through the [`Lease`] under which the state machine knows the connection;
+//! - merges the deny list with that of the proxy, and closes when the list covers the proxy;
 //! - sends the agent's services and status to the proxy when they change.
 //!
 //! In this file, a *dial* is a request for a stream to a target. The proxy opens a stream for each of its dials, and
@@ -18,6 +19,7 @@
 
 mod reporter;
 
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -27,6 +29,7 @@ use futures_util::stream::FuturesUnordered;
 use mesh_config::AgentBase;
 use mesh_config::api::expiry::Lifetime;
 use mesh_io::changes::Watcher;
+use mesh_io::live::Live;
 use mesh_io::tasks::{Tasks, or_pending, sleep_until};
 use mesh_link::connect::{AddressUse, CLOSE_GRACE, FrameStream, fingerprint};
 use mesh_link::final_end;
@@ -35,6 +38,7 @@ use mesh_link::quic::transport::StreamLimit;
 use mesh_link::quic::{ConnectionError, RecvStream, SendStream};
 use mesh_proto::close::{CloseCode, EXITED};
 use mesh_proto::pool::ReleaseReason;
+use mesh_proto::wire::denials::DenialStatus;
 use mesh_proto::wire::{AgentFrame, Draining, Members, ProxyFrame, Service, Services};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
@@ -128,6 +132,7 @@ async fn run_connection(
 
     let mut lease = Some(lease);
     let mut streams = Tasks::new("stream of a dial");
+    let denial_status = Live::new(None);
     let mut connection = ProxyConnection {
         context,
         owner,
@@ -137,6 +142,7 @@ async fn run_connection(
             .connections
             .insert(new.hello.name, new.dialled.connection),
         control: new.control,
+        denial_status: &denial_status,
         services: new.services,
         lifetime: new.lifetime,
         sent_leave: None,
@@ -145,20 +151,34 @@ async fn run_connection(
     };
     // The new connection is in the list now, so the one that it replaces may leave.
     drop(registering);
+    let handle = connection.handle.clone();
 
     // An ordinary expiry does not end an open connection. But a certificate can have a *final end* (`--until`), and
     // `final_end::enforce` closes the connection when the proxy's certificate reaches that.
     let result = tokio::select! {
         biased;
         never = final_end::enforce(&connection.handle.quic, &context.clock) => match never {},
+        never = enforce_denials(context, &handle) => match never {},
         result = connection.serve(&mut streams, address, new.has_announced_failing) => result,
+        () = context.denials.follow(&handle.quic, &denial_status, || ()) => Ok(()),
     };
 
+    drop(handle);
     connection.close(result).await;
     drop(transport);
     // The streams have failed with the connection, and their tasks reset the sockets.
     streams.shutdown(CLOSE_GRACE).await;
     let _ = tokio::time::timeout(CLOSE_GRACE, new.dialled.endpoint.wait_idle()).await;
+}
+
+/// Closes the connection when the deny list covers its proxy. [`ProxyConnection::serve`] cannot do that, because the
+/// proxy can block it by not reading the control stream.
+async fn enforce_denials(context: &PoolContext, handle: &ProxyConnectionHandle) -> Infallible {
+    let mut changes = context.config.changes();
+    loop {
+        handle.enforce_denial(&context.config());
+        changes.changed().await;
+    }
 }
 
 /// A connection that is in the pool's list of connections.
@@ -176,6 +196,8 @@ struct ProxyConnection<'a> {
     replacement: Option<Replacement>,
     handle: Arc<ProxyConnectionHandle>,
     control: FrameStream,
+    /// What the proxy has announced about its deny list. A proxy of version 0.6.0 announces nothing.
+    denial_status: &'a Live<Option<DenialStatus>>,
     /// The services that were announced last.
     services: Vec<Service>,
     /// The validity of the agent's certificate, as the proxy last received it.
@@ -323,6 +345,10 @@ impl ProxyConnection<'_> {
         if members.closes_idle_streams() {
             self.handle.close_idle_streams();
         }
+        let denial_status = members.denial_status();
+        if denial_status != *self.denial_status.now() {
+            self.denial_status.replace(denial_status);
+        }
         self.owner.on_members(&members);
         context.address_evidence.members(&members);
         self.handle.clones.set(proxy, &members.clones());
@@ -450,15 +476,13 @@ impl ProxyConnection<'_> {
         Ok(Some(leave))
     }
 
-    /// Applies a change of the config or of the owner's state. Closes the connection if its proxy is denied, and starts
-    /// a replacement if the agent has a new certificate.
+    /// Applies a change of the config or of the owner's state. Starts a replacement if the agent has a new certificate.
     ///
     /// Sends `Services` if the services or the certificate's validity have changed, or if `must_send` is set. The proxy
     /// then closes its idle connections through this agent, because their targets may have moved or may not be allowed
     /// any more.
     async fn apply_config(&mut self, must_send: bool) -> Result<(), ControlError> {
         let config = self.context.config();
-        self.handle.enforce_denial(&config);
         let credentials = &config.common.credentials;
         if let Some(replacement) = &self.replacement {
             replacement.certificates.check_own(fingerprint(credentials));

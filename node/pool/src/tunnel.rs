@@ -5,13 +5,19 @@
 //! with a [`ForeignCluster`] in place of the agent. The proxy starts one for each tunnel
 //! (`node/proxy/src/tunnels/maintain.rs`).
 
-use std::sync::Arc;
+use std::path::PathBuf;
+use std::sync::{Arc, Weak};
 
+use certs::ForeignAuthority;
 use mesh_config::{AgentBase, AgentSpec, DenyList};
+use mesh_io::live::Live;
 use mesh_io::tasks::Tasks;
 use mesh_link::connect::CLOSE_GRACE;
+use mesh_link::denied::{Authorities, DenialRole, Denials};
 use mesh_proto::close::CloseCode;
+use mesh_proto::name::Cluster;
 use mesh_proto::pool::Counts;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -27,9 +33,68 @@ pub struct TunnelPool {
     pool: Tasks,
 }
 
-/// A handle through which other tasks inspect a pool and set its deny list. It does not keep the pool running.
+/// A handle through which other tasks inspect a pool. It does not keep the pool running.
 #[derive(Debug, Clone)]
 pub struct PoolHandle(Arc<PoolContext>);
+
+/// The denials that the pools of one tunnel enforce: the signed records of the other cluster, and the proxy's own list.
+///
+/// The own list counts as a local file does, so it is never sent. The pools dial only after [`Self::persist`] has begun.
+#[derive(Debug)]
+pub struct TunnelDenials {
+    denials: Arc<Denials>,
+    configs: Arc<PoolConfigs>,
+}
+
+/// The configs of a tunnel's pools, including those that are leaving, because a drain may take hours.
+#[derive(Debug, Default)]
+struct PoolConfigs(Mutex<Vec<Weak<Live<AgentSpec>>>>);
+
+impl TunnelDenials {
+    /// Creates the empty list of the other cluster. Call [`Self::configure`] next.
+    pub fn new(cluster: Cluster) -> Self {
+        let authorities = Authorities::Foreign(None);
+        let denials = Denials::new(DenialRole::Agent, cluster, authorities, Arc::default());
+        let configs = Arc::new(PoolConfigs::default());
+        let enforced = configs.clone();
+        denials.enforce_with(move |list| enforced.set_deny_list(&list));
+        Self { denials, configs }
+    }
+
+    /// Sets the proxy's own list in force, and the authority of the other cluster.
+    pub fn configure(&self, own: &DenyList, authority: ForeignAuthority) {
+        let local = DenyList::from_entries(own.all().into_iter().cloned().collect());
+        let authorities = Authorities::Foreign(Some(authority));
+        let enforce = |list| self.configs.set_deny_list(&list);
+        self.denials
+            .reload(Some(Arc::new(local)), Some(authorities), enforce);
+    }
+
+    /// Loads the records from `path`, and saves them after each change. Completes only without a path.
+    pub async fn persist(&self, path: Option<PathBuf>) {
+        let Some(path) = path else {
+            return self.denials.load(None);
+        };
+        self.denials.load_in_time(&path).await;
+        self.denials.clone().save_to(path).await;
+    }
+
+    fn enforce_in(&self, config: &Arc<Live<AgentSpec>>) {
+        self.configs.0.lock().push(Arc::downgrade(config));
+        let enforce = |list| self.configs.set_deny_list(&list);
+        self.denials.reload(None, None, enforce);
+    }
+}
+
+impl PoolConfigs {
+    fn set_deny_list(&self, list: &Arc<DenyList>) {
+        let mut configs = self.0.lock();
+        configs.retain(|config| config.strong_count() > 0);
+        for config in configs.iter().filter_map(Weak::upgrade) {
+            config.edit(|config| config.deny = list.clone());
+        }
+    }
+}
 
 impl TunnelPool {
     /// Starts a pool of connections to `foreign` on the caller's runtime. Cancelling `cut` ends its connections and
@@ -38,23 +103,37 @@ impl TunnelPool {
         parts: PoolParts,
         config: AgentSpec,
         foreign: ForeignCluster,
+        denials: &TunnelDenials,
         cut: &CancellationToken,
     ) -> Self {
         let shards = parts.shards.clone();
         let foreign = Arc::new(foreign);
-        let context = PoolContext::new(parts, config, Some(foreign.clone()), cut.child_token());
+        let context = PoolContext::new(
+            parts,
+            config,
+            Some(foreign.clone()),
+            denials.denials.clone(),
+            cut.child_token(),
+        );
+        denials.enforce_in(&context.config);
         let mut pool = Tasks::new("connection pool of a tunnel");
         pool.spawn(super::run(context.clone(), foreign, shards));
         Self { context, pool }
     }
 
     /// Replaces the settings with those that `settings` derives from the current ones. Open connections keep their
-    /// identity and limits, except that denied proxies are disconnected.
+    /// identity and limits.
     ///
-    /// The pool keeps the addresses and the connection count with which it was started.
+    /// The pool keeps the addresses and the connection count with which it was started, and its deny list.
     pub fn configure(&self, settings: impl FnOnce(AgentBase) -> AgentSpec) {
         let base = self.context.config().base.clone();
-        self.context.config.replace(settings(base));
+        let new = settings(base);
+        self.context.config.edit(|config| {
+            *config = AgentSpec {
+                deny: config.deny.clone(),
+                ..new.clone()
+            };
+        });
     }
 
     /// Returns a handle that does not keep the pool running.
@@ -116,13 +195,6 @@ impl Drop for TunnelPool {
 }
 
 impl PoolHandle {
-    /// Replaces the deny list, and disconnects the proxies in it.
-    pub fn set_deny_list(&self, deny: &Arc<DenyList>) {
-        if !Arc::ptr_eq(&self.0.config().deny, deny) {
-            self.0.set_deny_list(deny);
-        }
-    }
-
     /// Returns the pool's counts, its last failure, and when its last connection ended.
     pub fn report(&self) -> (Counts, Option<String>, Instant) {
         let pool = &self.0.state;

@@ -7,6 +7,7 @@
 //! | `gauges.rs` | metrics |
 //! | `pools.rs` | the tunnels of this proxy, each with a pool of connections |
 //! | `maintain.rs` | the lifecycle of one tunnel |
+//! | `denials.rs` | the deny list of one tunnel |
 //! | `inbound.rs` | streams from the other cluster's proxies |
 //!
 //! The proxies of cluster B connect to those of cluster A with the protocol of agents, and appear there as one agent,
@@ -21,6 +22,7 @@
 //! ```
 
 mod change;
+mod denials;
 mod gauges;
 mod inbound;
 mod maintain;

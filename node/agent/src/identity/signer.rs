@@ -231,7 +231,7 @@ fn check_principal(applicant: &Applicant, principal: &Principal) -> Result<(), S
     Ok(())
 }
 
-/// Adds an entry to `tls.deny`. The proxy has checked that its user has the right `admin`.
+/// Adds an entry to the deny list for a proxy of version 0.6.0, which has checked that its user has the right `admin`.
 async fn deny(
     State(caller): State<Caller>,
     Json(request): Json<DenyRequest>,
@@ -240,7 +240,14 @@ async fn deny(
         let why = "only proxies may add entries: use `mesh certs deny`";
         return Err(RequestError(StatusCode::FORBIDDEN, why.into()));
     }
-    let added = caller.agent.deny(&request.entry, "a proxy").await;
+    let pool = &caller.agent.pool;
+    let entries = [request.entry];
+    let origin = format!("a proxy of version 0.6.0, at {}", pool.name);
+    let nonce = u64::from_be_bytes(pool.random.bytes());
+    let added = pool
+        .denials
+        .add(&entries, Vec::new(), "a proxy", &origin, nonce)
+        .await;
     added.map_err(|error| RequestError(error.status(), error.to_string()))?;
     Ok(StatusCode::NO_CONTENT)
 }

@@ -1,10 +1,12 @@
-//! Saves a renewed certificate in the agent's own Secret, so that the next pod finds it.
+//! Saves a renewed certificate and the deny list in the agent's own Secret, so that the next pod finds them.
 //!
-//! It gets a key of its own. Tools that apply the Secret again therefore do not restore an expired certificate, and
+//! Each gets a key of its own. Tools that apply the Secret again therefore do not restore an expired certificate, and
 //! an operator's new one wins, because the key's name has the digest of the configured certificate.
 
 use std::collections::BTreeMap;
 use std::io;
+use std::path::Path;
+use std::sync::Arc;
 
 use anyhow::{Context as _, bail, ensure};
 use certs::Renewed;
@@ -12,7 +14,9 @@ use data_encoding::BASE64;
 use http::{Method, Request, StatusCode, header};
 use mesh_config::join::JoinFile;
 use mesh_config::{MountedSecret, RENEWED_FILE_PREFIX, StateFile, renewed_file_name};
+use mesh_io::disk::write_in_time;
 use mesh_io::http::fetch;
+use mesh_link::denied::{self, Denials};
 use mesh_link::renewal;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
@@ -22,6 +26,9 @@ use serde_json::{Map, Value, json};
 use super::KubernetesState;
 use super::client::{self, RESPONSE_BYTES_MAX, TIMEOUT, encode, parse};
 use super::server;
+
+/// A Secret holds 1 MiB, and a renewed certificate must still fit.
+const DENIALS_BYTES_MAX: usize = 896 << 10;
 
 #[derive(Deserialize)]
 struct Secret {
@@ -50,15 +57,59 @@ pub async fn save(
             .file_name()
             .context("no file is named")?
             .to_string_lossy();
-        let (namespace, name) = (server::own_namespace()?, encode(&secret.name));
-        let uri = format!("/api/v1/namespaces/{}/secrets/{name}", encode(&namespace));
+        let uri = uri_of(secret)?;
         let current = parse(&request(kubernetes, Method::GET, &uri, Vec::new()).await?)?;
         let content = renewal::state_text(file, renewed)?;
         let patch = patch(&current, &secret.configured, &key, &content)?;
         request(kubernetes, Method::PATCH, &uri, serde_json::to_vec(&patch)?).await?;
         anyhow::Ok(())
     };
-    let result = tokio::time::timeout(TIMEOUT, saved)
+    finish(secret, saved).await
+}
+
+/// Replaces the deny list in the Secret. First merges the `mounted` file of that key, which another pod may have written.
+pub async fn save_denials(
+    kubernetes: &KubernetesState,
+    secret: &MountedSecret,
+    mounted: &Path,
+    denials: &Arc<Denials>,
+) -> io::Result<()> {
+    let list = denials.clone();
+    let path = mounted.to_owned();
+    let merge = move || match list.merge_file(&path) {
+        Err(error) if error.kind() != io::ErrorKind::InvalidData => Err(error),
+        // A damaged list is replaced.
+        Ok(()) | Err(_) => Ok(list.to_file()),
+    };
+    let content = write_in_time(mounted, merge).await?;
+    let saved = async {
+        ensure!(
+            content.len() <= DENIALS_BYTES_MAX,
+            "the deny list is too large for it: lift entries with `mesh certs deny --remove`"
+        );
+        let patch = json!({ "data": { denied::FILE_NAME: BASE64.encode(&content) } });
+        let uri = uri_of(secret)?;
+        request(kubernetes, Method::PATCH, &uri, serde_json::to_vec(&patch)?).await?;
+        Ok(())
+    };
+    finish(secret, saved).await
+}
+
+fn uri_of(secret: &MountedSecret) -> anyhow::Result<String> {
+    let namespace = server::own_namespace()?;
+    let name = encode(&secret.name);
+    Ok(format!(
+        "/api/v1/namespaces/{}/secrets/{name}",
+        encode(&namespace)
+    ))
+}
+
+/// Limits the time of a change, and names the Secret in its error.
+async fn finish(
+    secret: &MountedSecret,
+    change: impl Future<Output = anyhow::Result<()>>,
+) -> io::Result<()> {
+    let result = tokio::time::timeout(TIMEOUT, change)
         .await
         .context("the API server did not respond in time");
     result

@@ -195,6 +195,7 @@ mod tests {
         replaced.insert(&old, &new.credentials);
         let mut file = JoinFile::new(Vec::new(), ca.to_owned(), cert, key);
         file.denials.push("serial 4f".to_owned());
+        file.signed_records.push(vec![0x30, 0]);
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("p2.join");
         fs::write(&path, file.to_text("").unwrap()).unwrap();
@@ -202,5 +203,6 @@ mod tests {
         assert!(write(&CredentialFiles::Join(path.clone()), &new, &replaced).unwrap());
         let saved = JoinFile::read(&path).unwrap();
         assert_eq!((saved.cert, saved.denials), (new.cert_pem, file.denials));
+        assert_eq!(saved.signed_records, file.signed_records);
     }
 }

@@ -7,15 +7,15 @@ use certs::TrustedClusters as _;
 use mesh_config::{AgentBase, AgentSpec, CommonSpec};
 use mesh_io::tasks::Tasks;
 use mesh_pool::foreign::ForeignCluster;
-use mesh_pool::tunnel::{PoolHandle, PoolParts, TunnelPool};
+use mesh_pool::tunnel::{PoolHandle, PoolParts, TunnelDenials, TunnelPool};
 use mesh_proto::name::Cluster;
 use mesh_proto::tunnel::Tunnel;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::TunnelState;
 use super::inbound::TunnelStreamHandler;
+use super::{TunnelState, denials};
 use crate::context::lifecycle::Lifecycle;
 use crate::context::settings::ProxySettings;
 use crate::router::Router;
@@ -133,9 +133,10 @@ impl PoolStatus {
 }
 
 /// The pools of one tunnel.
-struct TunnelMaintainer {
+struct TunnelMaintainer<'a> {
     context: Arc<TunnelContext>,
     cluster: Cluster,
+    denials: &'a TunnelDenials,
     status: Arc<PoolStatus>,
     current: Option<(PoolSpec, TunnelPool)>,
     /// The previous pool, until the current one has replaced it.
@@ -150,6 +151,21 @@ struct TunnelMaintainer {
 pub(super) async fn run(
     context: Arc<TunnelContext>,
     cluster: Cluster,
+    specs: watch::Receiver<Option<PoolSpec>>,
+    status: Arc<PoolStatus>,
+) {
+    let list = TunnelDenials::new(cluster.clone());
+    tokio::select! {
+        biased;
+        () = denials::maintain(&list, &context.settings, &cluster) => {}
+        () = maintain_pools(&context, cluster.clone(), &list, specs, status) => {}
+    }
+}
+
+async fn maintain_pools(
+    context: &Arc<TunnelContext>,
+    cluster: Cluster,
+    denials: &TunnelDenials,
     mut specs: watch::Receiver<Option<PoolSpec>>,
     status: Arc<PoolStatus>,
 ) {
@@ -158,6 +174,7 @@ pub(super) async fn run(
     let mut maintainer = TunnelMaintainer {
         context: context.clone(),
         cluster,
+        denials,
         status,
         current: None,
         former: None,
@@ -212,7 +229,7 @@ async fn wait_until_ready(pool: &TunnelPool, connected_since: &mut Option<Instan
     pool.connected().await;
 }
 
-impl TunnelMaintainer {
+impl TunnelMaintainer<'_> {
     /// Applies a changed config of the proxy to the pools.
     fn configure(&self) {
         for pool in self.pools() {
@@ -229,7 +246,6 @@ impl TunnelMaintainer {
             ..CommonSpec::new(own.common.credentials.clone())
         };
         AgentSpec {
-            deny: own.deny.clone(),
             transport: own.transport.clone(),
             keys: own.keys.clone(),
             ..AgentSpec::new(base)
@@ -299,6 +315,7 @@ impl TunnelMaintainer {
             self.context.parts.clone(),
             self.pool_settings(config),
             other,
+            self.denials,
             &self.context.lifecycle.cut,
         )
     }
@@ -319,23 +336,9 @@ impl TunnelMaintainer {
         self.leave_until(pool, self.drain_until());
     }
 
-    /// Closes a pool by `until`. The deny list still applies to it, because a drain may take hours.
+    /// Closes a pool by `until`.
     fn leave_until(&mut self, pool: TunnelPool, until: Instant) {
-        let (handle, settings) = (pool.handle(), self.context.settings.clone());
-        let follow_deny_list = async move {
-            let mut changes = settings.changes();
-            loop {
-                handle.set_deny_list(&settings.config().deny);
-                changes.changed().await;
-            }
-        };
-        self.leaving.spawn(async move {
-            tokio::select! {
-                biased;
-                () = pool.leave(until) => {}
-                () = follow_deny_list => {}
-            }
-        });
+        self.leaving.spawn(pool.leave(until));
     }
 
     fn leave_all(&mut self, until: Instant) {

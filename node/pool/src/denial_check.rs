@@ -1,0 +1,91 @@
+//! Fetches the cluster's deny list from a proxy other than the one that the agent has.
+//!
+//! A revoked proxy withholds the record that denies it, and may claim to be the only proxy. The agent therefore dials
+//! its configured addresses itself: soon after its start if it has a single proxy, and then about once an hour.
+
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+use std::time::Duration;
+
+use mesh_proto::name::NodeName;
+use rand::Rng as _;
+use rand::seq::SliceRandom as _;
+use tokio::time::sleep;
+
+use super::{LOG_TARGET, PoolContext, connect};
+
+/// The time after the first connection in which the pool usually reaches a second proxy.
+const START_DELAY: Duration = Duration::from_secs(10);
+
+const INTERVAL: RangeInclusive<Duration> = Duration::from_mins(45)..=Duration::from_mins(55);
+
+/// The fewest dials before a check gives up. A load balancer may choose another proxy for each source port.
+const DIALS_MIN: usize = 4;
+
+const DIALS_MAX: usize = 32;
+
+/// Runs the checks until the agent leaves.
+pub(super) async fn run(context: Arc<PoolContext>) {
+    let mut leaving = context.leaving.subscribe();
+    tokio::select! {
+        biased;
+        _ = leaving.wait_for(Option::is_some) => {}
+        () = context.cut.cancelled() => {}
+        () = check_repeatedly(&context) => {}
+    }
+}
+
+async fn check_repeatedly(context: &PoolContext) {
+    let mut rng = context.random.generator();
+    connected(context).await;
+    sleep(START_DELAY + rng.random_range(Duration::ZERO..=context.state.spread())).await;
+    connected(context).await;
+    if only_proxy(context).is_some() {
+        Box::pin(check(context)).await;
+    }
+    loop {
+        sleep(rng.random_range(INTERVAL)).await;
+        connected(context).await;
+        Box::pin(check(context)).await;
+    }
+}
+
+/// Waits for a connection. Without one, the pool itself dials the configured addresses.
+async fn connected(context: &PoolContext) {
+    let mut count = context.connections.count();
+    let _ = count.wait_for(|count| *count > 0).await;
+}
+
+/// Returns the proxy to which all connections lead, if there is one.
+fn only_proxy(context: &PoolContext) -> Option<NodeName> {
+    let connections = context.connections.all();
+    let proxy = &connections.first()?.proxy;
+    let is_only = connections.iter().all(|other| other.proxy == *proxy);
+    is_only.then(|| proxy.clone())
+}
+
+/// Dials one address after the other, until an exchange has succeeded. If the agent has a single proxy, that one does
+/// not count. If it has several, any proxy does, because they may be all that the cluster has.
+async fn check(context: &PoolContext) {
+    let only = only_proxy(context);
+    let mut remotes = connect::resolve_configured(context).await;
+    remotes.shuffle(&mut context.random.generator());
+    // The addresses of open connections come last, because they are the least likely to lead to another proxy.
+    let connections = context.connections.all().into_iter();
+    let in_use: Vec<_> = connections.map(|open| open.quic.remote_address()).collect();
+    remotes.sort_by_key(|remote| {
+        remote
+            .address
+            .is_some_and(|address| in_use.contains(&address))
+    });
+
+    let dials = remotes.len().clamp(DIALS_MIN, DIALS_MAX);
+    for remote in remotes.iter().cycle().take(dials) {
+        match connect::exchange_denials(context, remote.clone(), only.as_ref()).await {
+            Ok(()) => return,
+            Err(failed) => {
+                tracing::debug!(target: LOG_TARGET, cluster = %context.cluster, %remote, "cannot compare the deny list with another proxy: {}", failed.message);
+            }
+        }
+    }
+}
