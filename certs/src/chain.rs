@@ -12,7 +12,9 @@ const INTERMEDIATES_MAX: usize = 4;
 
 /// Converts a certificate with its intermediates from PEM to a sequence in DER.
 pub(crate) fn to_der_sequence(pem: &str) -> Option<Vec<u8>> {
-    let chain = Pem::new("chain".as_ref(), pem.as_bytes()).certificates().ok()?;
+    let chain = Pem::new("chain".as_ref(), pem.as_bytes())
+        .certificates()
+        .ok()?;
     Some(yasna::construct_der(|writer| {
         writer.write_sequence(|fields| {
             for certificate in &chain {
@@ -27,7 +29,9 @@ pub(crate) fn from_der_sequence(der: &[u8]) -> Option<Vec<CertificateDer<'static
     let chain = yasna::parse_der(der, |reader| {
         reader.collect_sequence_of(|field| field.read_der().map(CertificateDer::from))
     });
-    chain.ok().filter(|chain| chain.len() <= 1 + INTERMEDIATES_MAX)
+    chain
+        .ok()
+        .filter(|chain| chain.len() <= 1 + INTERMEDIATES_MAX)
 }
 
 /// Returns the intermediates of `certificate` that are in `known`, its issuer first. A root is not part of a chain.

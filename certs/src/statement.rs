@@ -94,10 +94,12 @@ impl SignedStatement {
     }
 
     fn is_of(&self, anchors: &TrustAnchors) -> bool {
-        self.chain.split_first().is_some_and(|(leaf, intermediates)| {
-            let path = anchors.verify_path(leaf, intermediates, self.made_at);
-            path.is_ok()
-        })
+        self.chain
+            .split_first()
+            .is_some_and(|(leaf, intermediates)| {
+                let path = anchors.verify_path(leaf, intermediates, self.made_at);
+                path.is_ok()
+            })
     }
 }
 

@@ -142,7 +142,10 @@ impl Terms {
                 self.enrolled_by.as_ref().map(yasna::encode_der),
             ),
             (Oid::Groups, encode_groups(&self.groups)),
-            (Oid::AuthorityKey, self.has_authority_key.then(|| yasna::encode_der(&()))),
+            (
+                Oid::AuthorityKey,
+                self.has_authority_key.then(|| yasna::encode_der(&())),
+            ),
         ]
         .into_iter()
         .filter_map(|(oid, der)| Some(CustomExtension::from_oid_content(&oid.numbers(), der?)))

@@ -16,10 +16,10 @@ use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
 
-/// The most unsigned denials. A deny file has room for about 100,000 of the shortest entries.
+/// The most unsigned denials that a list accepts. A deny file has room for about 100,000 of the shortest entries.
 pub const UNSIGNED_MAX: usize = 200_000;
 
-/// The most signed records.
+/// The most signed records that a list accepts.
 pub const SIGNED_MAX: usize = 16_384;
 
 /// The most ids in one lifting, so that it fits into a certificate.
@@ -195,24 +195,27 @@ impl DenialList {
     /// The list is unchanged after an error.
     pub fn insert(&mut self, record: Record, rules: &dyn Rules) -> Result<bool, RecordError> {
         match record {
-            Record::Unsigned(denial) => self.insert_unsigned(denial, rules),
-            Record::Signed(bytes) => self.insert_signed(bytes, rules),
+            Record::Unsigned(denial) => self.insert_unsigned(denial, UNSIGNED_MAX, rules),
+            Record::Signed(bytes) => self.insert_signed(bytes, SIGNED_MAX, rules),
         }
     }
 
     /// Like [`Self::insert`], for a record that this node has accepted before. If its CA is gone, a denial counts as
     /// unsigned, and a lifting is dropped.
+    ///
+    /// The limits do not apply: a stolen proxy could otherwise fill the list, so that a restart drops a saved denial.
     pub fn restore(&mut self, record: Record, rules: &dyn Rules) -> bool {
-        let statement = match &record {
-            Record::Signed(bytes) => rules.read(bytes),
-            Record::Unsigned(_) => None,
-        };
-        match (self.insert(record, rules), statement) {
-            (Err(RecordError::Untrusted), Some((_, Statement::Deny(denial)))) => {
-                self.insert_unsigned(denial, rules) == Ok(true)
+        let denial = match record {
+            Record::Unsigned(denial) => denial,
+            Record::Signed(bytes) => {
+                let statement = rules.read(&bytes);
+                match (self.insert_signed(bytes, usize::MAX, rules), statement) {
+                    (Err(RecordError::Untrusted), Some((_, Statement::Deny(denial)))) => denial,
+                    (inserted, _) => return inserted == Ok(true),
+                }
             }
-            (inserted, _) => inserted == Ok(true),
-        }
+        };
+        self.insert_unsigned(denial, usize::MAX, rules) == Ok(true)
     }
 
     /// Checks the signed records again, after the CAs have changed.
@@ -224,7 +227,12 @@ impl DenialList {
         }
     }
 
-    fn insert_unsigned(&mut self, denial: Denial, rules: &dyn Rules) -> Result<bool, RecordError> {
+    fn insert_unsigned(
+        &mut self,
+        denial: Denial,
+        limit: usize,
+        rules: &dyn Rules,
+    ) -> Result<bool, RecordError> {
         let id = denial.id(|bytes| rules.hash(bytes));
         if self.lifted.contains(&id) || self.unsigned.contains_key(&id) {
             return Ok(false);
@@ -232,7 +240,7 @@ impl DenialList {
         if !denial.has_plain_origin() || !rules.allows_unsigned(&denial.entry) {
             return Err(RecordError::Invalid);
         }
-        if self.unsigned.len() >= UNSIGNED_MAX {
+        if self.unsigned.len() >= limit {
             return Err(RecordError::Full);
         }
         self.unsigned.insert(id, denial);
@@ -240,7 +248,12 @@ impl DenialList {
         Ok(true)
     }
 
-    fn insert_signed(&mut self, bytes: Vec<u8>, rules: &dyn Rules) -> Result<bool, RecordError> {
+    fn insert_signed(
+        &mut self,
+        bytes: Vec<u8>,
+        limit: usize,
+        rules: &dyn Rules,
+    ) -> Result<bool, RecordError> {
         let (id, statement) = rules.read(&bytes).ok_or(RecordError::Invalid)?;
         if self.signed.contains_key(&id) || is_lifted(&statement, &self.lifted, rules) {
             return Ok(false);
@@ -248,7 +261,7 @@ impl DenialList {
         if !rules.is_trusted(&bytes) {
             return Err(RecordError::Untrusted);
         }
-        if self.signed.len() >= SIGNED_MAX {
+        if self.signed.len() >= limit && !self.frees_signed_room(&statement, rules) {
             return Err(RecordError::Full);
         }
         if let Statement::Lift(ids) = &statement {
@@ -257,6 +270,15 @@ impl DenialList {
         self.signed.insert(id, SignedRecord { bytes, statement });
         self.changed.insert(bucket_of(id));
         Ok(true)
+    }
+
+    /// Whether it lifts a signed denial, whose place it can take in a full list.
+    fn frees_signed_room(&self, statement: &Statement, rules: &dyn Rules) -> bool {
+        let Statement::Lift(ids) = statement else {
+            return false;
+        };
+        self.signed_denials()
+            .any(|denial| ids.contains(&denial.id(|bytes| rules.hash(bytes))))
     }
 
     fn lift(&mut self, ids: &[RecordId], rules: &dyn Rules) {
@@ -330,7 +352,12 @@ impl DenialList {
 
     /// Returns the buckets in which the sender of `theirs` may lack records, within its scope and `scope`. Those with
     /// liftings come first, because they can make room for the others.
-    pub fn buckets_to_send(&mut self, theirs: &Summary, scope: Scope, rules: &dyn Rules) -> Vec<u16> {
+    pub fn buckets_to_send(
+        &mut self,
+        theirs: &Summary,
+        scope: Scope,
+        rules: &dyn Rules,
+    ) -> Vec<u16> {
         let own = self.summary(scope.min(theirs.scope), rules).buckets;
         own.into_iter()
             .filter(|(bucket, digest)| theirs.buckets.get(bucket) != Some(digest))
@@ -364,7 +391,6 @@ impl DenialList {
                 None => self.digests.remove(&bucket),
             };
         }
-        debug_assert!(self.unsigned.len() <= UNSIGNED_MAX && self.signed.len() <= SIGNED_MAX);
     }
 }
 

@@ -87,19 +87,6 @@ macro_rules! digest_accessors {
             ext::get_array(&self.ext, tags::peer::CERTIFICATE)
         }
 
-        /// Adds the digest of the sender's deny list.
-        #[must_use]
-        pub fn with_deny_list(mut self, digest: [u8; 32]) -> Self {
-            ext::set(&mut self.ext, tags::peer::DENY_LIST, &digest);
-            self
-        }
-
-        /// The digest of the sender's deny list, if the frame reports it.
-        #[must_use]
-        pub fn deny_list(&self) -> Option<[u8; 32]> {
-            ext::get_array(&self.ext, tags::peer::DENY_LIST)
-        }
-
         /// Adds a part of the sender's deny list.
         #[doc(hidden)]
         #[must_use]

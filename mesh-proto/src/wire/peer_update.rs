@@ -25,7 +25,6 @@ pub enum PeerUpdate {
     Digests {
         /// The hash of the sender's current certificate.
         certificate: Option<[u8; 32]>,
-        deny_list: Option<[u8; 32]>,
         /// Those of the grants, and of the sites.
         config: Option<[[u8; 32]; 2]>,
     },
@@ -84,15 +83,11 @@ impl PeerUpdate {
             },
             Self::Digests {
                 certificate,
-                deny_list,
                 config,
             } => {
                 let mut frame = bare(profile);
                 if let Some(hash) = certificate {
                     frame = frame.with_certificate(hash);
-                }
-                if let Some(digest) = deny_list {
-                    frame = frame.with_deny_list(digest);
                 }
                 if let Some(digests) = config {
                     frame = frame.with_config_digests(digests);
@@ -129,9 +124,8 @@ impl PeerUpdate {
             })
         };
         let certificate = frame.certificate();
-        let deny_list = frame.deny_list();
         let config = frame.config_digests();
-        let has_digest = certificate.is_some() || deny_list.is_some() || config.is_some();
+        let has_digest = certificate.is_some() || config.is_some();
         let round_trips: Vec<_> = frame.round_trips().collect();
         let updates = [
             list_part(PeerList::Denied, frame.deny_part()),
@@ -139,7 +133,6 @@ impl PeerUpdate {
             list_part(PeerList::Access, frame.access_part()),
             has_digest.then_some(Self::Digests {
                 certificate,
-                deny_list,
                 config,
             }),
             frame.denial_status().map(Self::Denials),

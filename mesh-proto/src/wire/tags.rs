@@ -259,6 +259,10 @@ tags! {
 
     /// The names of the services that fail their health check.
     FAILING = 4;
+
+    /// The agent takes the signed records of the cluster's deny list.
+    #[doc(hidden)]
+    DENIALS = 5 => keeping_denials, keeps_denials;
 }
 
 tags! {
@@ -349,8 +353,7 @@ tags! {
     /// The hash of the sender's current certificate. Also in a `PeerHello`.
     CERTIFICATE = 2;
 
-    /// The digest of the sender's deny list. Also in a `PeerHello`.
-    DENY_LIST = 3;
+    // 3 is reserved: version 0.6.0 sends the digest of its deny list in it.
 
     /// An agent's silence: a byte that is 1 at its start and 0 at its end, and the name.
     SILENCE = 4;

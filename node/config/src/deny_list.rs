@@ -1,7 +1,5 @@
 //! The entries of `tls.deny`, and the certificates that they cover.
 
-mod digest;
-
 use std::collections::BTreeSet;
 use std::fmt;
 use std::path::PathBuf;
@@ -140,7 +138,8 @@ impl DenyList {
     /// Returns the sets of entries, without those that do not count against `who`.
     fn sets_for(&self, who: Option<&Identity>) -> impl Iterator<Item = &BTreeSet<DenyEntry>> {
         let shared = self.shared.as_deref();
-        let unsigned = shared.filter(|list| !who.is_some_and(|who| is_proxy_of(who, &list.cluster)));
+        let unsigned =
+            shared.filter(|list| !who.is_some_and(|who| is_proxy_of(who, &list.cluster)));
         [&self.entries]
             .into_iter()
             .chain(shared.map(|list| &list.signed))
@@ -158,7 +157,10 @@ impl DenyList {
 
     /// Returns a line for each entry.
     pub fn to_text(&self) -> String {
-        self.all().iter().map(|entry| format!("{entry}\n")).collect()
+        self.all()
+            .iter()
+            .map(|entry| format!("{entry}\n"))
+            .collect()
     }
 
     /// Returns the identities that are denied with all their certificates.

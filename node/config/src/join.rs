@@ -193,7 +193,9 @@ impl JoinFile {
         let comments = plain
             .lines()
             .take_while(|line| line.is_empty() || line.starts_with('#'));
-        let records = comments.clone().filter_map(|line| line.strip_prefix(RECORD_PREFIX));
+        let records = comments
+            .clone()
+            .filter_map(|line| line.strip_prefix(RECORD_PREFIX));
         let records = records.filter_map(|text| BASE64.decode(text.as_bytes()).ok());
         let denials = comments.filter_map(|line| line.strip_prefix(DENIAL_PREFIX));
         Ok(Self {

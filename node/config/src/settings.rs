@@ -100,7 +100,7 @@ impl Settings {
         self
     }
 
-    /// Sets `proxy.adopt_denials`: whether this proxy also enforces the deny lists of its peers.
+    /// Sets `proxy.adopt_denials`, which has no effect.
     pub fn set_adopt_denials(&mut self, adopts: bool) -> &mut Self {
         if let RoleBase::Proxy(proxy) = &mut self.0.base {
             proxy.adopt_denials = adopts;

@@ -19,6 +19,7 @@ use super::snapshot::{
 };
 use super::units::format_size;
 use super::{AuthFiles, DenyEntry, ProxyBase, ProxySpec, sections, templates};
+use mesh_proto::name::Cluster;
 
 pub(super) const SERVE_KEY: &str = "proxy.serve_config";
 pub(super) const FOLLOW_KEY: &str = "proxy.follow";
@@ -133,12 +134,14 @@ impl Checker<'_> {
         self.named.copy = copy;
     }
 
-    /// Returns the entries of the join file while a follower has no copy. Afterwards its source's list decides.
-    pub(super) fn first_contact_denials(&mut self) -> Vec<DenyEntry> {
-        match self.is_set(FOLLOW_KEY) && self.named.copy.is_none() {
-            true => std::mem::take(&mut self.join_denials),
-            false => Vec::new(),
-        }
+    /// Returns the entries that version 0.6.0 has written into a follower's join file. Once the follower has a copy, it
+    /// has also received the cluster's list, so only those about proxies remain.
+    pub(super) fn first_contact_denials(&mut self, cluster: &Cluster) -> Vec<DenyEntry> {
+        let mut entries = std::mem::take(&mut self.join_denials);
+        entries.retain(|entry| {
+            self.is_set(FOLLOW_KEY) && (self.named.copy.is_none() || entry.names_proxy_of(cluster))
+        });
+        entries
     }
 
     /// Whether a follower has `key` from its source, which has checked it by the rules of its own version.

@@ -3,7 +3,7 @@
 
 mod lineage;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::io::{self, ErrorKind};
 use std::path::{Component, Path, PathBuf};
@@ -16,8 +16,8 @@ use mesh_proto::name::{Cluster, NodeName};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 pub use self::lineage::Lineage;
+use super::DenyEntry;
 use super::secret::digest_of;
-use super::{DenyEntry, DenyList};
 
 /// The largest snapshot as JSON, in bytes.
 pub const SNAPSHOT_BYTES_MAX: usize = 64 << 20;
@@ -57,13 +57,8 @@ impl SharedFiles {
     }
 
     /// Identifies a snapshot with these files.
-    pub fn digest_with(&self, deny: &DenyList) -> String {
-        let content = format!(
-            "{} {}\n{}",
-            self.digest(),
-            self.directory.display(),
-            deny.to_text()
-        );
+    pub fn digest_with_directory(&self) -> String {
+        let content = format!("{} {}\n", self.digest(), self.directory.display());
         HEXLOWER.encode(&digest_of(content.as_bytes()))
     }
 
@@ -110,9 +105,9 @@ pub struct SavedSnapshot {
     /// The version of that proxy's program.
     pub version: String,
     pub lineage: Lineage,
-    /// Identifies the files and the deny list at the source.
+    /// Identifies the files at the source.
     pub digest: String,
-    /// The lines of the source's deny list. A source saves only those of other proxies that its file still lacks.
+    /// The lines of the source's deny list. Only version 0.6.0 needs them, and later ones keep what it has saved.
     pub deny: String,
     /// The files in force. A source does not save its own.
     #[serde(serialize_with = "write_copy", deserialize_with = "read_copy")]
@@ -170,13 +165,15 @@ impl SavedSnapshot {
         })
     }
 
-    /// Leaves out the kinds of entries that only later versions have.
-    pub fn deny_list(&self, cluster: &Cluster) -> DenyList {
-        let entries = self
-            .deny
-            .lines()
-            .filter_map(|line| DenyEntry::parse(line, cluster).ok());
-        DenyList::from_entries(entries.collect())
+    /// Returns the entries of `deny`, without the name of the source, which version 0.6.0 has ignored too.
+    pub fn denials(&self, cluster: &Cluster) -> BTreeSet<DenyEntry> {
+        let parse = |line: &str| DenyEntry::parse(line, cluster).ok();
+        let source = self.source.as_ref();
+        let source = source.and_then(|name| parse(&format!("proxy:{name}")));
+        let entries = self.deny.lines().filter_map(parse);
+        entries
+            .filter(|entry| Some(entry) != source.as_ref())
+            .collect()
     }
 }
 
@@ -268,13 +265,7 @@ mod tests {
     fn the_first_format_opens_also_with_later_additions() {
         let saved = with_file("sub/a.tokens").unwrap();
         assert_eq!(saved.lineage.number(), 3);
-        assert_eq!(
-            saved
-                .deny_list(&"example.com".parse().unwrap())
-                .entries
-                .len(),
-            1
-        );
+        assert_eq!(saved.denials(&"example.com".parse().unwrap()).len(), 1);
         assert!(!format!("{saved:?}").contains("secret"));
         assert_eq!(saved.copy.unwrap().texts["sub/a.tokens"], "secret");
     }

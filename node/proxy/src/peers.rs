@@ -30,9 +30,9 @@
 //! | `connection.rs` | the control stream, gossip and streams of an open connection |
 //! | `updates.rs` | sends the changes of this proxy to a peer, and applies those of the peer |
 //! | `reporters.rs` | reports the silence, health, distance and clones of this proxy's agents |
-//! | `lists.rs` | sends and receives deny lists and summaries of access rules |
-//! | `comparison.rs` | detects peers that admit other clients |
-//! | `adopter.rs` | decides which entries of the peers' deny lists this proxy enforces |
+//! | `lists.rs` | sends and receives summaries of access rules, and the denied lines of version 0.6.0 |
+//! | `comparison.rs` | detects peers with other access rules |
+//! | `denials.rs` | merges the deny lists |
 //! | `history.rs` | records the peers, host names and ports that this proxy has had |
 //! | `snapshots.rs` | the config that a source shares with its followers |
 //! | `join.rs` | delays readiness until this proxy knows the agents of its peers |
@@ -54,9 +54,9 @@
 //! Gossip is sent in datagrams, which can be lost. A proxy therefore also sends changes of its own profile on the control
 //! stream, and the end of a connection starts a suspicion at once.
 
-mod adopter;
 pub(crate) mod comparison;
 mod connection;
+pub(crate) mod denials;
 mod dial;
 mod epoch;
 mod hello;
@@ -132,6 +132,7 @@ impl Peers {
             Ok(hellos) => self.serve_link(hellos, None).await,
             // The other side only tests its path to this proxy. It has its answer, and closes the connection itself.
             Err(PeerError::CheckOnly) => return check::keep_open(&connection).await,
+            Err(PeerError::DenialsOnly) => return check::keep_open_quietly(&connection).await,
             Err(error) => error.or_close_reason(&connection),
         };
 

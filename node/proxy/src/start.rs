@@ -22,6 +22,7 @@ use mesh_io::clock::WallClock;
 use mesh_io::live::Live;
 use mesh_io::net::{BoxFuture, Network, SystemNetwork};
 use mesh_io::tasks::Tasks;
+use mesh_link::denied;
 use mesh_link::flow::NodePorts;
 use mesh_link::hooks::Hooks;
 use mesh_link::observe::metrics::{MetricsError, NodeMetrics, shards};
@@ -185,18 +186,22 @@ impl Proxy {
         let saved = snapshots::open_saved(&mut config, parts.clock.unix_time());
         let env = Arc::new(environment(&config, &parts)?);
         let resources = resources(&config, &parts).await?;
-        let settings = Arc::new(ProxySettings::new(
-            config,
-            env.clock.clone(),
-            env.node_metrics.clone(),
-        ));
+        let settings = ProxySettings::new(config, env.clock.clone(), env.node_metrics.clone());
+        let denial_file = state_path.as_ref().map(|dir| dir.join(denied::FILE_NAME));
+        settings.denials.load(denial_file.as_deref());
         let config = settings.config();
         // A source dials its followers, so it waits for them as for the proxies of `proxy.peers`.
         let has_followers = config.serve_config.is_some()
             && saved
                 .as_ref()
                 .is_some_and(|saved| !saved.followers.is_empty());
-        let waits_for_peers = config.waits_for_peers() || has_followers;
+        // Former peers may dial a proxy that names none, and have denials that it has missed.
+        let history = Arc::new(History::open(state_path.as_deref()));
+        let waits_for_peers =
+            !config.peers.is_empty() || has_followers || !history.peers().is_empty();
+        if !waits_for_peers {
+            settings.has_peer_denials.cancel();
+        }
         let lifecycle = Arc::new(Lifecycle::new(!waits_for_peers));
         let connections = AgentConnections::new(env.metrics.clone(), env.node_metrics.clone());
         let absent = AbsentAgents::new(config.expected_agents.clone(), env.clock.clone());
@@ -208,7 +213,6 @@ impl Proxy {
         let membership = Arc::new(SharedMembership::new(profile(&config, epoch), seed)?);
         let connected_peers = env.metrics.mesh.connected_peers.clone();
         let links = Arc::new(PeerLinks::new(settings.name.clone(), connected_peers));
-        let history = Arc::new(History::open(state_path.as_deref()));
         let snapshots = Snapshots::new(
             saved,
             env.clone(),

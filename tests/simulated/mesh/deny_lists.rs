@@ -1,37 +1,30 @@
-//! Proxies compare their deny lists and grants.
+//! The deny list of the cluster, and the comparison of grants.
 
 mod access;
-mod adoption;
+mod proxies;
+mod spreading;
 
 use std::sync::Arc;
 
-use anyhow::{Context as _, ensure};
-use certs::Kind;
+use certs::{Kind, Validity};
+use mesh_config::DenyEntry;
 use mesh_harness::Result;
 use mesh_harness::sim::{NodeId, World, run, settings};
+use mesh_link::denied;
+use mesh_proto::denials::{Denial, Statement};
 use mesh_proto::wire::{FRAME_HEADER_BYTES, Frame as _, FrameHeader, PeerFrame};
 use node::proxy::Phase;
 
 use crate::mesh::support::{SECOND, is_meshed};
 
-/// Returns the peers that the problem of a proxy names.
+/// Returns the problems with which a proxy reports that lists differ.
 fn differing(world: &World, proxy: NodeId) -> Result<String> {
     let mut problems = world.proxy(proxy)?.reports().status().problems;
     problems.retain(|problem| problem.kind_name() == "deny_lists_differ");
-    let Some(problem) = problems.pop() else {
-        return Ok(String::new());
-    };
-    ensure!(problem.remedy.contains("tls.deny"), "{problem:?}");
-    let (_, peers) = problem.what.split_once("that of ").context("no peers")?;
-    let (peers, _) = peers.split_once(": ").context("no entries")?;
-    Ok(peers.to_owned())
+    Ok(problems.into_iter().map(|problem| problem.what).collect())
 }
 
-fn all_differing(world: &World) -> Result<Vec<String>> {
-    let proxies = world.proxies().iter();
-    proxies.map(|proxy| differing(world, *proxy)).collect()
-}
-
+/// Adds lines to `tls.deny`.
 fn deny(world: &mut World, proxy: NodeId, entries: &[&str]) -> Result {
     for entry in entries {
         world.settings(proxy).deny(entry)?;
@@ -39,107 +32,41 @@ fn deny(world: &mut World, proxy: NodeId, entries: &[&str]) -> Result {
     world.reload(proxy)
 }
 
-#[test]
-fn a_lasting_difference_of_deny_lists_is_a_problem() -> Result {
-    let name = "a_lasting_difference_of_deny_lists_is_a_problem";
-    run(name, async |world| {
-        let proxies = world.start_proxies(3).await?;
-        world.until("a mesh", |w| is_meshed(w, &proxies)).await?;
-        world.run_for(90 * SECOND).await;
-        assert_eq!(all_differing(world)?, ["", "", ""]);
-
-        let entries = ["agent:a1", "serial 8f:0a"];
-        let respelled = ["serial 008F0A", "spiffe://sim.example.com/agent/a1"];
-        deny(world, proxies[0], &entries)?;
-        deny(world, proxies[1], &respelled)?;
-        world.run_for(30 * SECOND).await;
-        // The replacement of its connections does not restart the time.
-        let renewed = world.pki().issue(Kind::Proxy, "proxy-3")?;
-        world.config(proxies[2]).common_mut().credentials = renewed;
-        world.reload(proxies[2])?;
-        world.run_for(25 * SECOND).await;
-        assert_eq!(all_differing(world)?, ["", "", ""]);
-        world.run_for(10 * SECOND).await;
-        let expected = ["proxy-3", "proxy-3", "proxy-1, proxy-2"];
-        assert_eq!(all_differing(world)?, expected);
-        // A node without a listener counts its problems once an hour.
-        world.run_for(3600 * SECOND).await;
-        let counted = r#"mesh_problems{kind="deny_lists_differ"}"#;
-        ensure!(world.metrics(proxies[0])?.get(counted)? > 0.0);
-
-        world.stop(proxies[2]).await?;
-        world.run_for(SECOND).await;
-        assert_eq!(differing(world, proxies[0])?, "");
-        world.restart(proxies[2]).await?;
-        world.run_for(90 * SECOND).await;
-        assert_eq!(all_differing(world)?, expected);
-
-        deny(world, proxies[2], &entries)?;
-        // An earlier time beside a later one denies nothing more.
-        deny(
-            world,
-            proxies[0],
-            &["user:al issued-before 2020-01-01T00:00:00Z"],
-        )?;
-        for proxy in &proxies {
-            deny(
-                world,
-                *proxy,
-                &["user:al issued-before 2021-01-01T00:00:00Z"],
-            )?;
-        }
-        world.run_for(SECOND).await;
-        assert_eq!(all_differing(world)?, ["", "", ""]);
-        world.run_for(90 * SECOND).await;
-        assert_eq!(all_differing(world)?, ["", "", ""]);
-        Ok(())
-    })
+fn listed(world: &World, proxy: NodeId) -> Vec<String> {
+    let proxy = world.proxy(proxy).ok();
+    let denials = proxy.map(|proxy| proxy.reporter().denials().listed().denials);
+    let denials = denials.unwrap_or_default().into_iter();
+    denials.map(|denial| denial.entry).collect()
 }
 
-#[test]
-fn a_list_that_has_missed_entries_is_a_problem_from_the_start() -> Result {
-    let name = "a_list_that_has_missed_entries_is_a_problem_from_the_start";
-    for is_released_peer in [false, true] {
-        run(name, async |world| {
-            let proxies = world
-                .start_proxies_with(2, &mut |index, plan| {
-                    if index == 0 && is_released_peer {
-                        plan.hooks.on_frame = Some(Arc::new(without_entries));
-                    }
-                    Ok(())
-                })
-                .await?;
-            world.until("a mesh", |w| is_meshed(w, &proxies)).await?;
-            world.stop(proxies[1]).await?;
-            deny(world, proxies[0], &["user:alice"])?;
-            world.restart(proxies[1]).await?;
-            world
-                .within(5 * SECOND, "readiness", |w| is_ready(w, proxies[1]))
-                .await?;
-            assert_eq!(all_differing(world)?, ["", "proxy-1"]);
+/// Gives a proxy a statement of the CA key.
+async fn submit(world: &World, proxy: NodeId, statement: &Statement) -> Result {
+    let record = denied::sign(statement, world.pki().authority(), &Validity::days(1)?)?;
+    let proxy = world.proxy(proxy)?.reporter();
+    Ok(proxy.deny(&[], vec![record], "test").await?)
+}
 
-            deny(world, proxies[1], &["user:alice"])?;
-            world.run_for(SECOND).await;
-            assert_eq!(all_differing(world)?, ["", ""]);
-            Ok(())
-        })?;
-    }
-    Ok(())
+async fn deny_signed(world: &World, proxy: NodeId, entry: &str) -> Result {
+    let entry = DenyEntry::parse(entry, &world.cluster().parse()?)?;
+    let denial = Denial::new(entry.to_string(), 0, "test");
+    submit(world, proxy, &Statement::Deny(denial)).await
+}
+
+/// Lifts the denial of a line, or that of [`deny_signed`].
+pub(super) async fn lift(world: &World, proxy: NodeId, entry: &str) -> Result {
+    let entry = DenyEntry::parse(entry, &world.cluster().parse()?)?;
+    submit(
+        world,
+        proxy,
+        &Statement::Lift(vec![denied::id_of(&entry, 0)]),
+    )
+    .await
 }
 
 fn is_ready(world: &World, proxy: NodeId) -> bool {
     world
         .proxy(proxy)
         .is_ok_and(|proxy| *proxy.readiness().borrow() == Phase::Serving)
-}
-
-/// Removes the entries of deny lists from the frames to peers, as version 0.3.0 sends them.
-fn without_entries(frame: Vec<u8>) -> Vec<u8> {
-    edit_frame(frame, |decoded| match decoded {
-        PeerFrame::Hello(hello) => hello.ext.retain(|(tag, _)| *tag != 8),
-        PeerFrame::Changed(changed) => changed.ext.retain(|(tag, _)| *tag != 8),
-        PeerFrame::TakenForDead(_) => {}
-    })
 }
 
 /// Removes the digests from the frames to peers, as version 0.1.0 sends them.
@@ -161,27 +88,6 @@ fn edit_frame(frame: Vec<u8>, edit: fn(&mut PeerFrame)) -> Vec<u8> {
     let mut bytes = Vec::new();
     decoded.encode(&mut bytes).unwrap();
     bytes
-}
-
-#[test]
-fn a_peer_without_a_digest_is_not_compared() -> Result {
-    let name = "a_peer_without_a_digest_is_not_compared";
-    run(name, async |world| {
-        let proxies = world
-            .start_proxies_with(2, &mut |index, plan| {
-                if index == 1 {
-                    plan.hooks.on_frame = Some(Arc::new(without_digests));
-                }
-                Ok(())
-            })
-            .await?;
-        world.until("a mesh", |w| is_meshed(w, &proxies)).await?;
-        deny(world, proxies[0], &["agent:a1"])?;
-        world.run_for(300 * SECOND).await;
-        ensure!(is_meshed(world, &proxies));
-        assert_eq!(all_differing(world)?, ["", "proxy-1"]);
-        Ok(())
-    })
 }
 
 #[test]

@@ -3,7 +3,6 @@
 mod forwarded;
 mod hosts;
 mod recovery;
-mod relayed;
 
 use std::fs;
 
@@ -14,6 +13,7 @@ use mesh_harness::sim::{Service, run};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use self::hosts::{FOLLOWER, Hosts, SOURCE, WEB, obstruct, tokens};
+use crate::mesh::deny_lists::lift;
 use crate::mesh::support::{SECOND, connected_agent_at};
 
 fn states(hosts: &Hosts<'_>) -> Result<Vec<FollowerState>> {
@@ -276,35 +276,55 @@ fn changes_travel_although_no_disk_takes_them() -> Result {
 }
 
 #[test]
-fn denials_apply_in_both_directions_and_against_proxies() -> Result {
+fn denials_apply_in_both_directions_and_never_against_proxies() -> Result {
     run(
-        "denials_apply_in_both_directions_and_against_proxies",
+        "denials_apply_in_both_directions_and_never_against_proxies",
         async |world| {
             let mut hosts = Hosts::start(world, 3).await?;
 
+            hosts.stop(0).await?;
             hosts.change(1, "denied", "user:alice\n").await?;
-            assert_eq!(hosts.admitted(0).await?, "ann bob");
+            hosts.restart(0).await?;
             hosts.change(1, "denied", "").await?;
-            hosts.change(0, "denied", "user:alice\n").await?;
             hosts.all_admit("ann bob").await?;
-            // The source does not keep its own entry for a follower that is down.
-            hosts.stop(2).await?;
-            hosts.change(0, "denied", "").await?;
-            assert_eq!(hosts.admitted(0).await?, "ann bob alice");
-            hosts.restart(2).await?;
+            lift(hosts.world, hosts.proxies[0], "user:alice").await?;
             hosts.all_admit("ann bob alice").await?;
 
+            hosts.write(0, "denied", "proxy:proxy-3\n")?;
             hosts
-                .change(0, "denied", "proxy:proxy-3\nproxy:proxy-1\n")
+                .change(0, "shared/note.toml", "# a new snapshot")
                 .await?;
             let peers = hosts.world.proxy(hosts.proxies[1])?.reports().peers();
-            let connected = Vec::from_iter(
-                peers
-                    .iter()
-                    .filter(|it| it.connection.is_some())
-                    .map(|it| &it.name),
-            );
-            assert_eq!(connected, ["proxy-1"]);
+            let connected = peers.iter().filter(|peer| peer.connection.is_some());
+            assert_eq!(connected.count(), 2);
+            Ok(())
+        },
+    )
+}
+
+#[test]
+fn the_denials_in_a_snapshot_of_the_last_release_keep_applying() -> Result {
+    run(
+        "the_denials_in_a_snapshot_of_the_last_release_keep_applying",
+        async |world| {
+            let mut hosts = Hosts::start(world, 3).await?;
+
+            hosts.stop(1).await?;
+            let saved = fs::read_to_string(hosts.saved(1)?)?;
+            let lines = r#""deny": "user:alice\nproxy:proxy-3\n""#;
+            fs::write(hosts.saved(1)?, saved.replace(r#""deny": """#, lines))?;
+            for round in 0..2 {
+                hosts.restart(1).await?;
+                hosts
+                    .change(0, "shared/note.toml", &format!("# {round}"))
+                    .await?;
+                hosts.world.run_for(60 * SECOND).await;
+                assert_eq!(hosts.admitted(0).await?, "ann bob");
+                let mut peers = hosts.world.proxy(hosts.proxies[1])?.reports().peers();
+                peers.retain(|peer| peer.connection.is_some());
+                ensure!(peers.len() == 1 && peers[0].name == "proxy-1");
+                hosts.stop(1).await?;
+            }
             Ok(())
         },
     )

@@ -6,9 +6,11 @@ use axum::extract::Query;
 use axum::extract::rejection::{JsonRejection, QueryRejection};
 use axum::http::StatusCode;
 use axum::{Extension, Json};
+use data_encoding::BASE64;
 use mesh_config::api::admin_api::{
-    DenyMatches, DenyQuery, DenyRequest, DenyScope, Person, PersonQuery,
+    DenyChanges, DenyMatches, DenyQuery, DenyRequest, DenyScope, ListedDenials, Person, PersonQuery,
 };
+use mesh_link::denied::Denials;
 use mesh_proxy::Caller;
 use utoipa_axum::routes;
 
@@ -19,12 +21,14 @@ use super::state::{Api, Endpoints, Node};
 pub(super) fn endpoints() -> Endpoints {
     vec![
         (Access::Admin, routes!(scope, add)),
+        (Access::Read, routes!(list)),
+        (Access::Admin, routes!(change)),
         (Access::Admin, routes!(matches)),
         (Access::Admin, routes!(person)),
     ]
 }
 
-/// Lists the nodes that need a new entry of `tls.deny`.
+/// Lists the proxies, and whether each has this node's deny list.
 #[utoipa::path(
     get, path = "/api/v1/deny", tag = "node", operation_id = "deny_scope",
     responses((status = 200, description = "The nodes", body = DenyScope))
@@ -37,11 +41,12 @@ async fn scope(api: Api) -> Json<DenyScope> {
             proxies: BTreeMap::new(),
             absent: BTreeMap::new(),
             signer: None,
+            delivery: BTreeMap::new(),
         },
     })
 }
 
-/// Reports what an entry of `tls.deny` matches at this node, without adding it.
+/// Reports what an entry of the deny list matches at this node, without adding it.
 #[utoipa::path(
     get, path = "/api/v1/deny/matches", tag = "node", operation_id = "deny_matches",
     params(DenyQuery),
@@ -59,12 +64,14 @@ async fn matches(
     };
     let mut found = found.map_err(bad_request)?;
     if peers {
-        found.listed_at = api.proxy()?.peers_with_denial(&caller, entry).await;
+        api.proxy()?
+            .add_peers_matches(&caller, entry, &mut found)
+            .await;
     }
     Ok(Json(found))
 }
 
-/// Adds an entry to the file of `tls.deny`, at this node or at the signer.
+/// Adds one entry to the cluster's deny list.
 #[utoipa::path(
     post, path = "/api/v1/deny", tag = "node", operation_id = "deny",
     request_body = DenyRequest,
@@ -75,18 +82,61 @@ async fn add(
     Extension(caller): Extension<Caller>,
     request: Result<Json<DenyRequest>, JsonRejection>,
 ) -> ApiResult<StatusCode> {
-    let (Json(request), who) = (request?, caller.to_string());
-    if request.signer {
-        let sent = api.proxy()?.deny_at_signer(&request, &who).await;
-        sent.map_err(|error| ErrorResponse(StatusCode::BAD_GATEWAY, error.to_string()))?;
-        return Ok(StatusCode::NO_CONTENT);
-    }
-    let added = match &api.node {
-        Node::Proxy(proxy) => proxy.deny(&request.entry, &who).await,
-        Node::Agent(agent) => agent.deny(&request.entry, &who).await,
+    apply(&api.node, &[request?.0.entry], Vec::new(), &caller).await
+}
+
+/// Lists the denials of the cluster. An agent has only the signed ones.
+#[utoipa::path(
+    get, path = "/api/v1/deny/list", tag = "node", operation_id = "deny_list",
+    responses((status = 200, description = "The denials", body = ListedDenials))
+)]
+async fn list(api: Api) -> Json<ListedDenials> {
+    Json(denials(&api.node).listed())
+}
+
+/// Adds entries and signed records to the cluster's deny list.
+#[utoipa::path(
+    post, path = "/api/v1/deny/list", tag = "node", operation_id = "change_deny_list",
+    request_body = DenyChanges,
+    responses((status = 204, description = "The changes are stored and in force at this node"))
+)]
+async fn change(
+    api: Api,
+    Extension(caller): Extension<Caller>,
+    request: Result<Json<DenyChanges>, JsonRejection>,
+) -> ApiResult<StatusCode> {
+    let DenyChanges { entries, signed } = request?.0;
+    let signed = signed.iter().map(|text| BASE64.decode(text.as_bytes()));
+    let signed = signed.collect::<Result<_, _>>();
+    let signed = signed.map_err(|error| bad_request(format!("signed is not Base64: {error}")))?;
+    apply(&api.node, &entries, signed, &caller).await
+}
+
+async fn apply(
+    node: &Node,
+    entries: &[String],
+    signed: Vec<Vec<u8>>,
+    caller: &Caller,
+) -> ApiResult<StatusCode> {
+    let who = caller.to_string();
+    let added = match node {
+        Node::Proxy(proxy) => proxy.deny(entries, signed, &who).await,
+        Node::Agent(agent) => {
+            agent
+                .denials()
+                .add(entries, signed, &who, &who, rand::random())
+                .await
+        }
     };
     added.map_err(|error| ErrorResponse(error.status(), error.to_string()))?;
     Ok(StatusCode::NO_CONTENT)
+}
+
+fn denials(node: &Node) -> &Denials {
+    match node {
+        Node::Proxy(proxy) => proxy.denials(),
+        Node::Agent(agent) => agent.denials(),
+    }
 }
 
 /// Returns the name that single sign-on gives the person with an email address.

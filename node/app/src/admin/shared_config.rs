@@ -46,7 +46,7 @@ async fn fetch(
     Ok(Json(proxy.shared_config()))
 }
 
-/// Makes the files of a source replace the newer copies of its followers, whose denials it keeps.
+/// Makes the files of a source replace the newer copies of its followers.
 #[utoipa::path(
     post, path = "/api/v1/shared-config/keep", tag = "mesh", operation_id = "keep_shared_config",
     request_body = KeepSharedConfig,

@@ -31,7 +31,7 @@ pub(super) fn load(
         file: Some(path),
         entries: entries
             .into_iter()
-            .chain(check.first_contact_denials())
+            .chain(check.first_contact_denials(&cluster))
             .collect(),
         ..DenyList::default()
     };

@@ -53,7 +53,10 @@ pub(super) fn load(
     let Some((
         credentials,
         JoinFile {
-            proxies, denials, signed_records, ..
+            proxies,
+            denials,
+            signed_records,
+            ..
         },
     )) = read(check, &path, content, is_saved)
     else {

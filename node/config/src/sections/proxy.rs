@@ -55,7 +55,7 @@ settings! {
         peers: Vec<String> = Vec::new() => dial_addresses(256).live(),
         /// The longest time that `/readyz` waits for the agents and deny lists of all live peers.
         ///
-        /// It applies only with `peers`, `adopt_denials`, `follow` or `serve_config`.
+        /// Agents and users wait for the deny lists too. It applies to a proxy that has or has had peers.
         join_deadline: Duration = seconds(10) => duration(Duration::ZERO..=seconds(600)),
         /// The time after a signal in which the proxy still serves while `/readyz` fails.
         ///
@@ -116,21 +116,16 @@ settings! {
         dial_needs_grant: bool = false => boolean().live(),
         /// The included directory whose grants, sets, sites and ingresses other proxies may follow.
         ///
-        /// Every proxy of the cluster can then [fetch](follow.md) these files, with their tokens. It needs `state_dir`
-        /// and `tls.deny`.
+        /// Every proxy of the cluster can then [fetch](follow.md) these files, with their tokens. It needs `state_dir`.
         serve_config: Option<PathBuf> = None => directory().optional().example(r#""shared""#).live(),
-        /// The proxy from which this one takes grants, sets, sites, ingresses and denials.
+        /// The proxy from which this one takes grants, sets, sites and ingresses.
         ///
-        /// That proxy must have `serve_config`, and then [controls access](follow.md) here. It needs `state_dir` and
-        /// `tls.deny`.
+        /// That proxy must have `serve_config`, and then [controls access](follow.md) here. It needs `state_dir`.
         follow: Option<NodeName> = None => name("a name").optional().example(r#""proxy-1""#).live(),
         /// A reload always ends the connections that this proxy would now refuse.
         end_revoked: bool = true => only_true("a proxy always ends the connections that it would now refuse"),
-        /// Whether this proxy also enforces the deny lists of its peers.
-        ///
-        /// It keeps revoked certificates out after the proxy has [missed an entry](certificates.md#adopting-the-entries-of-peers),
-        /// but lets [a stolen proxy](security.md#adopted-denials) lock out users and agents.
-        adopt_denials: bool = false => boolean().live(),
+        /// Proxies always merge their deny lists.
+        adopt_denials: bool = false => boolean().no_effect("with either value").live(),
         /// Users always need a grant of `read` or `admin` to see the activity of others.
         read_needs_grant: bool = false => only_true(
             "users always need a grant to see the activity of others, such as who = [\"user:*\"] with may = [\"read\"]"
@@ -197,11 +192,6 @@ impl DerefMut for ProxyBase {
 }
 
 impl ProxySpec {
-    /// Whether a proxy waits for its peers before it is ready. Other proxies may dial one that names none.
-    pub fn waits_for_peers(&self) -> bool {
-        !self.peers.is_empty() || self.adopt_denials
-    }
-
     /// Returns these settings with the changes of `new` that a running proxy can apply. `new` has the same
     /// identity.
     pub fn apply_reload(&self, new: Self) -> (Self, Reloaded) {
@@ -275,19 +265,9 @@ impl ProxySection {
             check.error(FOLLOW_KEY, "is set, but proxy.serve_config is too", remedy);
         }
         let key = check.first_set(SERVE_KEY, FOLLOW_KEY);
-        for (needed, remedy) in [
-            (
-                "proxy.state_dir",
-                "set it to a directory that the proxy may write",
-            ),
-            (
-                "tls.deny",
-                "set it to a file that the proxy may write, which can be empty",
-            ),
-        ] {
-            if check.is_set(key) && !check.is_set(needed) {
-                check.error(key, format!("needs {needed}"), remedy);
-            }
+        if check.is_set(key) && !check.is_set("proxy.state_dir") {
+            let remedy = "set it to a directory that the proxy may write";
+            check.error(key, "needs proxy.state_dir", remedy);
         }
         if let (Some(notice), Some(deadline)) = (self.drain_notice, self.drain_deadline)
             && notice >= deadline

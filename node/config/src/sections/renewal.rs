@@ -103,7 +103,15 @@ impl RenewalSettings {
             CredentialFiles::State(file) => {
                 file.default_dir.as_ref().is_some_and(|dir| dir.is_volatile)
             }
-            CredentialFiles::Join(_) | CredentialFiles::Separate { .. } => self.has_volatile_files,
+            CredentialFiles::Join(_) | CredentialFiles::Separate { .. } => {
+                let named = self
+                    .fallback
+                    .as_ref()
+                    .filter(|file| file.default_dir.is_none());
+                let state_dir = named.and_then(|file| file.path.parent());
+                self.has_volatile_files
+                    && !state_dir.is_some_and(|dir| files.cert().starts_with(dir))
+            }
         }
     }
 

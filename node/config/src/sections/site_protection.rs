@@ -69,7 +69,7 @@ pub(super) fn compare<'a>(check: &Checker<'_>, all: &'a [IngressSpec]) -> Vec<Co
 
 /// Rejects a site that relies on ingresses with different protection.
 ///
-/// A follower cannot correct the files of its source, and needs their grants and denials. If the conflict is within those
+/// A follower cannot correct the files of its source, and needs their grants. If the conflict is within those
 /// files, it therefore only narrows the site.
 pub(super) fn check_site(
     check: &mut Checker<'_>,

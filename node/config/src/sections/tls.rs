@@ -36,6 +36,8 @@ section! {
         /// The node warns if every user of the host can read it.
         key: PathBuf => pem_file().example(r#""NAME.key""#).live_for_new_connections(),
         /// A file of identities and certificates that this node rejects, one per line.
+        ///
+        /// A proxy also adds the lines to the cluster's deny list, so deleting one does not lift it.
         deny: Option<PathBuf> => path().optional().live(),
         /// The agent that renews certificates.
         ///

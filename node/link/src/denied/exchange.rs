@@ -121,7 +121,11 @@ impl Denials {
         finish(served).await;
     }
 
-    async fn send_summary(&self, stream: &mut FrameStream, scope: Scope) -> Result<(), ExchangeError> {
+    async fn send_summary(
+        &self,
+        stream: &mut FrameStream,
+        scope: Scope,
+    ) -> Result<(), ExchangeError> {
         let frame = {
             let state = &mut *self.state.lock();
             DenialFrame::Summary {

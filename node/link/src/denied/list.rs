@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use http::StatusCode;
-use mesh_config::api::admin_api::{KnownKind, ListedDenial, Problem};
+use mesh_config::api::admin_api::{KnownKind, ListedDenial, ListedDenials, Problem};
 use mesh_config::{DenyEntry, DenyList, InvalidDenyEntry, SharedDenials};
 use mesh_io::changes::Changes;
 use mesh_io::live::Live;
@@ -304,11 +304,11 @@ impl Denials {
     }
 
     /// Returns the denials of the cluster's list, sorted by their entries.
-    pub fn listed(&self) -> Vec<ListedDenial> {
+    pub fn listed(&self) -> ListedDenials {
         let state = self.state.lock();
         let signed = state.list.signed_denials().map(|denial| (denial, true));
         let unsigned = state.list.unsigned_denials().map(|denial| (denial, false));
-        let mut listed: Vec<ListedDenial> = signed
+        let mut denials: Vec<ListedDenial> = signed
             .chain(unsigned)
             .map(|(denial, is_signed)| ListedDenial {
                 entry: denial.entry.clone(),
@@ -317,9 +317,10 @@ impl Denials {
                 is_signed,
             })
             .collect();
+        let cluster = state.rules.cluster.to_string();
         drop(state);
-        listed.sort_unstable_by(|one, other| one.entry.cmp(&other.entry));
-        listed
+        denials.sort_unstable_by(|one, other| one.entry.cmp(&other.entry));
+        ListedDenials { cluster, denials }
     }
 
     /// Returns the signed records, as a join file carries them.
@@ -392,7 +393,8 @@ impl State {
         if let DenialRole::Proxy(origin) = role {
             self.add_lines(&local.entries, origin);
             let deleted = self.local.entries.difference(&local.entries);
-            let remaining: Vec<&DenyEntry> = deleted.filter(|entry| self.is_shared(entry)).collect();
+            let remaining: Vec<&DenyEntry> =
+                deleted.filter(|entry| self.is_shared(entry)).collect();
             if let Some(entries) = listed(&remaining) {
                 tracing::warn!(target: LOG_TARGET, entries, "lines were deleted from tls.deny, but the cluster's list still denies them; lift them with `mesh certs deny --remove`");
             }
@@ -409,7 +411,8 @@ impl State {
 
     fn is_shared(&self, entry: &DenyEntry) -> bool {
         let shared = self.shared.as_ref();
-        shared.is_some_and(|shared| shared.signed.contains(entry) || shared.unsigned.contains(entry))
+        shared
+            .is_some_and(|shared| shared.signed.contains(entry) || shared.unsigned.contains(entry))
     }
 
     fn inherited_in_force(&self) -> impl Iterator<Item = &DenyEntry> {
@@ -419,7 +422,11 @@ impl State {
 
     /// Returns the entries that apply here, and that other proxies do not receive.
     fn local_only(&self) -> Vec<&DenyEntry> {
-        let signed: BTreeSet<&str> = self.list.signed_denials().map(|denial| &*denial.entry).collect();
+        let signed: BTreeSet<&str> = self
+            .list
+            .signed_denials()
+            .map(|denial| &*denial.entry)
+            .collect();
         let is_local = |entry: &&DenyEntry| {
             if entry.names_proxy_of(&self.rules.cluster) {
                 !signed.contains(&*entry.to_string())
@@ -444,9 +451,11 @@ impl State {
     /// Returns why the list is not saved. That is no fault while the node's own files have all of it.
     pub(super) fn obstacle(&self) -> Option<&str> {
         let why = self.loss.as_ref().or(self.save_error.as_ref())?;
-        let is_configured = |record: &[u8]| self.local.signed_records.iter().any(|own| own == record);
+        let is_configured =
+            |record: &[u8]| self.local.signed_records.iter().any(|own| own == record);
         let is_in_files = self.list.signed_records().all(is_configured)
-            && (self.shared.as_ref()).is_none_or(|shared| shared.unsigned.is_subset(&self.local.entries));
+            && (self.shared.as_ref())
+                .is_none_or(|shared| shared.unsigned.is_subset(&self.local.entries));
         (!is_in_files).then_some(why)
     }
 

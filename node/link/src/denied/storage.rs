@@ -78,7 +78,11 @@ impl Denials {
         let bytes = match certs::read_file(path, FILE_BYTES_MAX, FileKinds::Regular) {
             Ok(bytes) => bytes,
             // A directory that cannot be searched has never had the file of this node.
-            Err(_) if path.symlink_metadata().is_err_and(|error| is_unavailable(&error)) => {
+            Err(_)
+                if path
+                    .symlink_metadata()
+                    .is_err_and(|error| is_unavailable(&error)) =>
+            {
                 return Ok(());
             }
             Err(error) => return Err(error.into()),

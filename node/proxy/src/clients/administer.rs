@@ -18,7 +18,7 @@ const LOG_TARGET: &str = "node::proxy::administer";
 /// The client of an admin request. An extension of each request.
 #[derive(Debug, Clone)]
 pub enum Caller {
-    /// A client of the admin listener, which has all permissions. The text describes its connection for the log.
+    /// A client of the admin listener, or the holder of the CA key. It has all permissions. The text is for the log.
     Operator(String),
     /// A user that connected by QUIC with a certificate. Grants decide its permissions.
     Remote(Actor),
@@ -111,11 +111,11 @@ impl AdminRequests {
 /// Serves one request. The routes check the user's permission.
 pub(crate) async fn serve(
     admin_api: &AdminApi,
-    actor: &Actor,
+    caller: Caller,
     requests: &AdminRequests,
     inbound: InboundStream<'_>,
 ) {
-    let user = actor.principal.name();
+    let user = caller.to_string();
     let Some(routes) = admin_api.routes().await else {
         let what = "this proxy is part of an application without an admin API";
         inbound.refuse(Reason::Unsupported, what).await;
@@ -132,7 +132,6 @@ pub(crate) async fn serve(
     let Some((send, recv)) = inbound.opened().await else {
         return;
     };
-    let caller = Caller::Remote(actor.clone());
     let service = TowerToHyperService::new(routes.layer(Extension(caller)));
     // The client detects a truncated answer by its length, however the stream ends.
     let io = TokioIo::new(tokio::io::join(recv, send));

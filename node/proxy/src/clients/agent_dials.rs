@@ -51,6 +51,10 @@ pub(crate) async fn serve(
                 .dial(dial, Principal::Agent(agent).into(), SearchScope::Mesh)
                 .await;
         }
+        (_, Open::Control(open)) if open.is_for_denials() => {
+            let scope = router.settings.denial_scope(&agent);
+            inbound.exchange_denials(scope).await;
+        }
         (Some(_), _) => {
             let message = "besides its control stream, an agent can only open streams for dials";
             inbound.refuse(Reason::Unsupported, message).await;

@@ -35,6 +35,7 @@ use mesh_link::quic::{Connection, RecvStream, SendStream};
 use mesh_proto::close::CloseCode;
 use mesh_proto::name::{AgentName, NodeName};
 use mesh_proto::wire::Member;
+use mesh_proto::wire::denials::DenialStatus;
 use mesh_proto::wire::members::CertificateWait;
 
 use self::error::HelloError;
@@ -61,6 +62,8 @@ struct ControlStream {
     sent_members: Vec<Member>,
     /// The certificate of this proxy that the agent knows of.
     sent_certificate: Fingerprint,
+    /// The status of the deny list that the agent knows of.
+    sent_denials: DenialStatus,
     /// The route that announces the agent to peers. `None` once the agent has sent `Leaving`.
     route: Option<RouteGuard>,
     /// The agent has sent a `Leaving` that stops new dials. The proxy owes it a `Released`, which it sends when the

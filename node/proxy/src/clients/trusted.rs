@@ -118,7 +118,7 @@ pub(crate) async fn await_admission(
     connection: &Connection,
 ) {
     let started = async {
-        settings.adoption.learned().await;
+        settings.has_peer_denials.cancelled().await;
         lifecycle.started_up().await;
     };
     tokio::select! {

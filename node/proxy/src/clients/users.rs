@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use certs::format_utc;
+use certs::{Terms, format_utc};
 use mesh_config::api::kube;
 use mesh_io::clock::WallClock;
 use mesh_io::tasks::Tasks;
@@ -18,7 +18,8 @@ use mesh_proto::wire::{Isolation, Open, Opened, Refused, UserFrame};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::{administer, trusted};
+use super::administer::{self, Caller};
+use super::trusted;
 use crate::context::lifecycle::{Lifecycle, Phase};
 use crate::context::settings::ProxySettings;
 use crate::router::{InboundStream, Router, SearchScope};
@@ -73,6 +74,8 @@ struct User {
     name: NodeName,
     /// As in the certificate of the handshake. A new certificate needs a new connection.
     actor: Actor,
+    /// See [`Terms::has_authority_key`].
+    has_authority_key: bool,
     /// When the certificate of the handshake expires, in Unix seconds.
     not_after: Option<i64>,
     is_expiry_logged: AtomicBool,
@@ -89,6 +92,7 @@ impl UserServer {
             return;
         };
         let actor = identity::user(user.clone(), &certificate);
+        let has_authority_key = Terms::of(&certificate).has_authority_key;
         drop(certificate);
         let mut limit = {
             let config = self.settings.config();
@@ -99,6 +103,7 @@ impl UserServer {
         let user = Arc::new(User {
             name: user,
             actor,
+            has_authority_key,
             not_after: identity::not_after(&connection),
             is_expiry_logged: AtomicBool::new(false),
             has_control_stream: AtomicBool::new(false),
@@ -175,8 +180,12 @@ impl UserServer {
                 }
             }
             Open::Admin(_) => {
-                administer::serve(&self.admin_api, &user.actor, &user.admin_requests, inbound)
-                    .await;
+                let caller = if user.has_authority_key {
+                    Caller::Operator("the CA key".to_owned())
+                } else {
+                    Caller::Remote(user.actor.clone())
+                };
+                administer::serve(&self.admin_api, caller, &user.admin_requests, inbound).await;
             }
             Open::Control(_) => self.control(&user, inbound).await,
             Open::Routes(_) | Open::Find(_) | Open::ClusterRoutes(_) => {

@@ -49,7 +49,7 @@ impl Phase {
     }
 }
 
-/// Why a source or a follower admits no one. It is in [`Phase::Joining`] meanwhile.
+/// Why a proxy admits no one. It is in [`Phase::Joining`] meanwhile.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Closure {
     #[error("this proxy is starting, and admits no one until its peers confirm its shared config")]
@@ -62,6 +62,10 @@ pub enum Closure {
         "this proxy lacks changes that its followers have, so it admits no one: see `mesh status` on its host"
     )]
     Behind,
+    #[error(
+        "this proxy has lost its deny list, so it admits no one: see `mesh status` on its host"
+    )]
+    LostDenials,
 }
 
 /// The current phase and its transitions.

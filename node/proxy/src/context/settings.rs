@@ -1,7 +1,6 @@
 //! The settings of a running proxy, which reloads replace.
 
 mod access_changes;
-mod adoption;
 mod default_access;
 
 use std::sync::Arc;
@@ -14,21 +13,21 @@ use mesh_io::changes::{Changes, Watcher};
 use mesh_io::clock::WallClock;
 use mesh_io::live::Live;
 use mesh_link::connections::TrackedConnection;
-use mesh_link::denied;
-use mesh_link::denied::DenyAdditions;
+use mesh_link::denied::{self, Authorities, DenialRole, Denials};
 use mesh_link::observe::metrics::NodeMetrics;
 use mesh_link::observe::problems::{LastReload, Rejection};
-use mesh_link::quic::{Connection, identity};
+use mesh_link::quic::Connection;
 use mesh_link::renewal::RenewalHistory;
 use mesh_link::trust::{Trust, TrustChange};
+use mesh_proto::denials::Scope;
 use mesh_proto::grant::{Grant, Policy};
-use mesh_proto::name::{Cluster, NodeName};
+use mesh_proto::name::{AgentName, Cluster, NodeName};
 use mesh_proto::principal::Principal;
+use mesh_proto::wire::denials::DenialStorage;
 use rustls_pki_types::CertificateDer;
+use tokio_util::sync::CancellationToken;
 
 use self::access_changes::AccessChanges;
-use self::adoption::Adoption;
-pub(crate) use self::adoption::PeerLists;
 use self::default_access::DefaultAccess;
 
 /// The current config, and the policy and trust that follow from it.
@@ -39,8 +38,12 @@ pub struct ProxySettings {
     pub(crate) trust: Arc<Trust>,
     pub last_reload: LastReload,
     pub(crate) default_access: DefaultAccess,
-    pub(crate) adoption: Adoption,
-    pub(crate) denials: Arc<DenyAdditions>,
+    /// The cluster's deny list. It keeps `config.deny` current.
+    pub(crate) denials: Arc<Denials>,
+    /// Cancelled when a starting proxy has the deny lists of its peers, or has waited `proxy.join_deadline` for them.
+    /// Agents and clients with a certificate wait for it, because not all arrive through a load balancer that checks
+    /// `/readyz`.
+    pub(crate) has_peer_denials: CancellationToken,
     pub renewals: RenewalHistory,
     /// The changes of `proxy.allow`.
     pub(crate) allow_changes: Changes,
@@ -51,9 +54,7 @@ pub struct ProxySettings {
     policy: Live<Policy>,
     /// See [`ProxySpec::grants_replacing_default`]. It is computed for each config, because any client can be refused.
     pub(crate) grants_replacing_default: Live<Vec<Grant>>,
-    /// Replaced before `config`, so that the watchers of `config` read the new value.
-    deny_digest: Live<Digest>,
-    /// Those of the grants and the sites. Also replaced before `config`.
+    /// Those of the grants and the sites. Replaced before `config`, so that the watchers of `config` read the new value.
     config_digests: Live<[Digest; 2]>,
     /// Also replaced before `config`.
     pub(crate) access_rules: Live<AccessRules>,
@@ -64,26 +65,27 @@ pub struct ProxySettings {
 }
 
 impl ProxySettings {
-    pub(crate) fn new(config: ProxySpec, clock: WallClock, node_metrics: NodeMetrics) -> Self {
+    pub(crate) fn new(config: ProxySpec, clock: WallClock, node_metrics: NodeMetrics) -> Arc<Self> {
         node_metrics.reloaded(true, clock.unix_seconds());
         export_expiry(&node_metrics, &config.trust);
-        Self {
+        let settings = Arc::new(Self {
             name: config.common.name.clone(),
             cluster: config.common.cluster.clone(),
             trust: Arc::new(Trust::new(config.trust.clone(), clock.clone())),
             last_reload: LastReload::default(),
             default_access: DefaultAccess::default(),
-            adoption: Adoption::new(config.adopt_denials),
-            denials: Arc::new(DenyAdditions::new(
+            denials: Denials::new(
+                DenialRole::Proxy(format!("tls.deny at {}", config.common.name)),
                 config.common.cluster.clone(),
+                Authorities::Own(config.common.credentials.clone()),
                 config.deny.clone(),
-            )),
+            ),
+            has_peer_denials: CancellationToken::new(),
             renewals: RenewalHistory::default(),
             allow_changes: Changes::default(),
             access_changes: AccessChanges::default(),
             policy: Live::new(config.policy()),
             grants_replacing_default: Live::new(config.grants_replacing_default()),
-            deny_digest: Live::new(config.deny.digest()),
             config_digests: Live::new(config.config_digests()),
             access_rules: Live::new(AccessRules::of(&config)),
             access_summary: Live::new(AccessSummary::default()),
@@ -91,7 +93,14 @@ impl ProxySettings {
             config: Arc::new(Live::new(config)),
             clock,
             node_metrics,
-        }
+        });
+        let weak = Arc::downgrade(&settings);
+        settings.denials.enforce_with(move |deny| {
+            if let Some(settings) = weak.upgrade() {
+                settings.set_deny_list(&deny);
+            }
+        });
+        settings
     }
 
     /// The current config.
@@ -102,11 +111,6 @@ impl ProxySettings {
     /// The current policy.
     pub(crate) fn policy(&self) -> Arc<Policy> {
         self.policy.now()
-    }
-
-    /// The digest of the current deny list.
-    pub(crate) fn deny_digest(&self) -> Digest {
-        *self.deny_digest.now()
     }
 
     /// The digests of the current grants and sites.
@@ -148,13 +152,13 @@ impl ProxySettings {
         }
     }
 
-    /// Replaces only the config, and keeps the added denials. `loaded` is the deny list, if it was read again.
+    /// Replaces only the config, and keeps the cluster's denials. `loaded` is `tls.deny`, if it was read again.
     pub(crate) fn replace_config(&self, loaded: Option<Arc<DenyList>>, config: ProxySpec) {
         self.access_rules.replace(AccessRules::of(&config));
         self.grants_replacing_default
             .replace(config.grants_replacing_default());
-        self.denials.apply(loaded, |deny| {
-            self.deny_digest.replace(deny.digest());
+        let authorities = Authorities::Own(config.common.credentials.clone());
+        self.denials.reload(loaded, Some(authorities), |deny| {
             self.config.replace(ProxySpec { deny, ..config });
         });
     }
@@ -163,6 +167,9 @@ impl ProxySettings {
         self.node_metrics.set_credentials(credentials);
         self.config
             .edit(|config| config.base.common.credentials = credentials.clone());
+        let authorities = Authorities::Own(credentials.clone());
+        self.denials
+            .reload(None, Some(authorities), |deny| self.set_deny_list(&deny));
     }
 
     /// See [`crate::Proxy::set_trust`].
@@ -178,27 +185,26 @@ impl ProxySettings {
     /// Applies a deny list, and nothing else.
     pub fn revoke(&self, deny: &Arc<DenyList>) {
         self.denials
-            .apply(Some(deny.clone()), |deny| self.set_deny_list(&deny));
+            .reload(Some(deny.clone()), None, |deny| self.set_deny_list(&deny));
     }
 
     /// Only for the lists that `denials` passes.
-    pub(crate) fn set_deny_list(&self, deny: &Arc<DenyList>) {
-        self.deny_digest.replace(deny.digest());
+    fn set_deny_list(&self, deny: &Arc<DenyList>) {
         // A renewal may replace the credentials meanwhile.
         self.config.edit(|config| config.deny = deny.clone());
         self.access_changes.notify();
     }
 
-    /// Adopts the lists of the `connected` peers, or forgets all lists if this proxy adopts none. Also adopts the
-    /// entries that a follower has `from_source`.
-    pub(crate) fn adopt(&self, connected: &PeerLists, from_source: Arc<DenyList>) {
-        let config = self.config();
-        let connected =
-            (config.adopt_denials || config.serve_config.is_some()).then_some(connected);
-        if self.adoption.update(connected, from_source) {
-            // Open connections are checked again after each change of the config.
-            self.config.edit(|_| {});
-            self.access_changes.notify();
+    /// Whether the saved deny list could not be read, and no other node has sent its own yet.
+    pub(crate) fn has_lost_denials(&self) -> bool {
+        self.denials.status.now().storage == DenialStorage::Lost
+    }
+
+    /// Returns the records that an agent exchanges with this proxy. Only the signer has the whole list.
+    pub(crate) fn denial_scope(&self, agent: &AgentName) -> Scope {
+        match &self.config().renewal.signer {
+            Some(signer) if signer.as_str() == agent.as_str() => Scope::All,
+            Some(_) | None => Scope::Signed,
         }
     }
 
@@ -209,7 +215,7 @@ impl ProxySettings {
         self.last_reload.set(result, now);
     }
 
-    /// Whether `tls.deny` has every certificate of a peer, which therefore cannot return.
+    /// Whether the deny list has every certificate of a peer, which therefore cannot return.
     pub(crate) fn denies_proxy(&self, name: &NodeName) -> bool {
         self.config().deny.includes(&DenyEntry::Identity(Identity {
             cluster: self.cluster.clone(),
@@ -218,41 +224,19 @@ impl ProxySettings {
         }))
     }
 
-    /// Checks the peer of a connection against `tls.deny` and the adopted entries. An error is the reason.
+    /// Checks the peer of a connection against the deny list. An error is the reason.
     pub(crate) fn check_connection(&self, connection: &Connection) -> Result<(), String> {
-        denied::check_connection(&self.config(), connection)?;
-        self.check_adopted(|| identity::certificate(connection))
+        denied::check_connection(&self.config(), connection)
     }
 
     /// Like [`Self::check_connection`], for a certificate.
     pub(crate) fn check_certificate(&self, certificate: &CertificateDer<'_>) -> Result<(), String> {
-        denied::check_certificate(&self.config(), certificate)?;
-        self.adoption
-            .denials
-            .now()
-            .check_certificate(&self.name, certificate)
+        denied::check_certificate(&self.config(), certificate)
     }
 
     /// Like [`Self::check_connection`], for the principal of a request.
     pub(crate) fn check_principal(&self, who: &Principal) -> Result<(), String> {
-        denied::check_principal(&self.config(), who)?;
-        self.adoption
-            .denials
-            .now()
-            .check_principal(&self.name, &self.cluster, who)
-    }
-
-    fn check_adopted(
-        &self,
-        certificate: impl FnOnce() -> Option<CertificateDer<'static>>,
-    ) -> Result<(), String> {
-        let adopted = self.adoption.denials.now();
-        let has_entries = !adopted.merged().entries.is_empty();
-        let Some(certificate) = has_entries.then(certificate).flatten() else {
-            return Ok(());
-        };
-        let checked = adopted.check_certificate(&self.name, &certificate);
-        checked.inspect_err(|_| self.adoption.record_rejected(certificate))
+        denied::check_principal(&self.config(), who)
     }
 
     /// See [`denied::check_with_successor`].
@@ -260,9 +244,7 @@ impl ProxySettings {
         &self,
         connection: &TrackedConnection,
     ) -> Result<(), String> {
-        denied::check_with_successor(&self.config(), connection)?;
-        self.check_adopted(|| identity::certificate(connection))?;
-        self.check_adopted(|| connection.later_certificate())
+        denied::check_with_successor(&self.config(), connection)
     }
 
     /// Completes with the reason when a client's certificate has expired, which ends its streams to `service:kube`.

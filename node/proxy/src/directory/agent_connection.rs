@@ -75,6 +75,8 @@ pub struct AgentConnection {
     pub(crate) host: Option<Box<str>>,
     /// The agent is a temporary one that `mesh share` runs.
     pub(crate) is_share: bool,
+    /// Whether its version takes the signed records of the deny list.
+    pub(crate) keeps_denials: bool,
     /// The agent's `quic.streams_max`, if it reports that.
     pub(crate) streams_max: Option<u32>,
     pub(crate) quic: TrackedConnection,
@@ -304,6 +306,8 @@ pub(crate) struct NewAgentConnection {
     pub(crate) version: String,
     pub(crate) host: Option<String>,
     pub(crate) is_share: bool,
+    /// Whether its version takes the signed records of the deny list.
+    pub(crate) keeps_denials: bool,
     pub(crate) streams_max: Option<u32>,
     pub(crate) services: Vec<Service>,
     pub(crate) failing: Vec<ServiceName>,
@@ -349,6 +353,7 @@ impl AgentConnections {
             version: new.version,
             host: new.host.map(Into::into),
             is_share: new.is_share,
+            keeps_denials: new.keeps_denials,
             streams_max: new.streams_max,
             remote: new.quic.remote_address(),
             since: Instant::now(),

@@ -25,12 +25,14 @@ use mesh_config::secret::Digest;
 use mesh_config::snapshot::SnapshotReport;
 use mesh_config::{AccessSummary, DenyList};
 use mesh_io::changes::{Changes, Watcher};
+use mesh_io::live::Live;
 use mesh_link::connect::{Fingerprint, HandshakeCertificates};
 use mesh_link::connections::{ConnectionMap, TrackedConnection};
 use mesh_link::observe::metrics::gauge_value;
 use mesh_link::quic::{Connection, SendDatagramError};
 use mesh_proto::name::{AgentName, NodeName};
 use mesh_proto::transport_selection::PacketTransport;
+use mesh_proto::wire::denials::DenialStatus;
 use parking_lot::{Mutex, MutexGuard};
 use prometheus::IntGauge;
 use tokio::time::Instant;
@@ -45,31 +47,29 @@ const LOG_TARGET: &str = "node::proxy::peers::links";
 /// The maximum number of peers and addresses whose last failure is remembered.
 const FAILURES_MAX: usize = 256;
 
-/// What a connection has delivered of the peer's own deny list, the identities that the peer rejects.
-#[derive(Debug, Clone)]
-pub(crate) enum PeerDenyList {
-    /// The peer runs an earlier version, which sends no entries.
-    NotSent,
-    /// The hello has announced entries, which have not all arrived.
-    Announced,
-    /// All entries have arrived.
-    Complete(Arc<DenyList>),
+/// What a connection has delivered of the peer's deny list. `peers/denials.rs` keeps it current.
+#[derive(Debug)]
+pub(crate) struct PeerDenials {
+    /// `None` for version 0.6.0, which sends `lines` instead.
+    pub(crate) status: Live<Option<DenialStatus>>,
+    pub(crate) lines: Live<DenyList>,
+    /// Since when the peer's list has differed from that of this proxy.
+    pub(crate) differs_since: Mutex<Option<Instant>>,
+    /// Whether this proxy has merged the peer's list at least once.
+    is_merged: AtomicBool,
 }
 
-impl PeerDenyList {
-    /// The list, if all its entries have arrived.
-    pub(crate) fn complete(self) -> Option<Arc<DenyList>> {
-        match self {
-            Self::Complete(list) => Some(list),
-            Self::NotSent | Self::Announced => None,
-        }
+impl PeerDenials {
+    pub(crate) fn takes_only_lines(&self) -> bool {
+        self.status.now().is_none()
     }
 }
 
 /// What the hello of a peer reports of its deny list and its access rules.
 pub(crate) struct AnnouncedLists {
-    pub(crate) deny_digest: Option<Digest>,
-    pub(crate) deny_list: PeerDenyList,
+    pub(crate) denial_status: Option<DenialStatus>,
+    /// The lines of a deny list follow the hello.
+    pub(crate) has_deny_lines: bool,
     /// The peer sends and reads an [`AccessSummary`].
     pub(crate) compares_access: bool,
     /// The peer will send a [`SnapshotReport`].
@@ -78,7 +78,7 @@ pub(crate) struct AnnouncedLists {
 
 /// A connection to a peer that has sent its hello, and all that the peer has reported on it.
 ///
-/// The reports belong to the connection: a new link to the same peer starts without them. The deny lists, the access
+/// The reports belong to the connection: a new link to the same peer starts without them. The access
 /// summary and the snapshot report are set through [`PeerLinks`], which notifies the tasks that watch them.
 #[derive(Debug)]
 pub(crate) struct PeerLink {
@@ -94,12 +94,7 @@ pub(crate) struct PeerLink {
     pub(crate) clones: CloneList,
     /// The certificates of the handshake, if this proxy has dialled the connection.
     pub(crate) dialled: Option<HandshakeCertificates>,
-    /// The digest of the peer's deny list. Earlier versions report none.
-    deny_digest: Mutex<Option<Digest>>,
-    deny_list: Mutex<PeerDenyList>,
-    /// The deny list entries of other proxies that the peer has passed on. Only a proxy that serves its config (a
-    /// *source*) and one that follows it do that: see `peers/adopter.rs`. Version 0.5.0 relays nothing.
-    relayed_denials: Mutex<Option<Arc<DenyList>>>,
+    pub(crate) denials: PeerDenials,
     /// The digests of the peer's grants and of its sites, in this order. Earlier versions report none.
     config_digests: Mutex<Option<[Digest; 2]>>,
     /// The summary of the peer's access rules. `None` until the first one has arrived.
@@ -125,18 +120,6 @@ impl PeerLink {
         if let Some(certificates) = &self.dialled {
             certificates.check_reported(certificate);
         }
-    }
-
-    pub(crate) fn deny_digest(&self) -> Option<Digest> {
-        *self.deny_digest.lock()
-    }
-
-    pub(crate) fn deny_list(&self) -> PeerDenyList {
-        self.deny_list.lock().clone()
-    }
-
-    pub(crate) fn relayed_denials(&self) -> Option<Arc<DenyList>> {
-        self.relayed_denials.lock().clone()
     }
 
     pub(crate) fn access(&self) -> Option<Arc<AccessSummary>> {
@@ -220,7 +203,7 @@ impl PeerLinks {
         }
     }
 
-    /// Notifies of each connection that joins or ends, and of changes of the peers' deny lists and access rules.
+    /// Notifies of each connection that joins or ends, and of the arrival of the peers' lists.
     pub(crate) fn changes(&self) -> Watcher {
         self.version.watch()
     }
@@ -242,9 +225,12 @@ impl PeerLinks {
             // True if this proxy has dialled and has the lower name, or if the peer has dialled and has the lower name.
             by_lower_name: dialled.is_some() == (self.own < name),
             dialled,
-            deny_digest: Mutex::new(lists.deny_digest),
-            deny_list: Mutex::new(lists.deny_list),
-            relayed_denials: Mutex::default(),
+            denials: PeerDenials {
+                status: Live::new(lists.denial_status),
+                lines: Live::new(DenyList::default()),
+                differs_since: Mutex::default(),
+                is_merged: AtomicBool::new(lists.denial_status.is_none() && !lists.has_deny_lines),
+            },
             access: Mutex::default(),
             // A peer that will send no report gets an empty one, because `None` means that a report is awaited.
             snapshot_report: Mutex::new((!lists.shares_config).then(Arc::default)),
@@ -270,23 +256,18 @@ impl PeerLinks {
         LinkGuard { links: self, link }
     }
 
-    /// Records the digest that a peer has reported of its deny list.
-    pub(crate) fn set_deny_digest(&self, link: &PeerLink, digest: Digest) {
-        let before = link.deny_digest.lock().replace(digest);
-        if before != Some(digest) {
+    /// Records that the deny list of a peer is in force here.
+    pub(crate) fn set_denials_merged(&self, link: &PeerLink) {
+        if !link.denials.is_merged.swap(true, Ordering::AcqRel) {
             self.version.notify();
         }
     }
 
-    /// Records the entries that a peer has sent.
-    pub(crate) fn set_deny_list(&self, link: &PeerLink, list: PeerDenyList) {
-        *link.deny_list.lock() = list;
-        self.version.notify();
-    }
-
-    pub(crate) fn set_relayed_denials(&self, link: &PeerLink, list: Arc<DenyList>) {
-        *link.relayed_denials.lock() = Some(list);
-        self.version.notify();
+    /// Whether a peer is connected, and its deny list has been in force here since then.
+    pub(crate) fn has_merged_denials(&self, peer: &NodeName) -> bool {
+        let by_name = self.lock();
+        let mut links = by_name.get(peer).iter();
+        links.any(|link| link.denials.is_merged.load(Ordering::Acquire))
     }
 
     pub(crate) fn set_access(&self, link: &PeerLink, summary: Arc<AccessSummary>) {

@@ -165,9 +165,12 @@ impl Acceptor {
             verified_by: Arc::downgrade(&self.context),
             verified_at: self.context.time.current_time(),
         };
-        let adoption = &self.settings.adoption;
-        if client.certificate().is_some() && !adoption.is_learned() {
-            let learned = Box::pin(tokio::time::timeout(HANDSHAKE_TIMEOUT, adoption.learned()));
+        let has_denials = &self.settings.has_peer_denials;
+        if client.certificate().is_some() && !has_denials.is_cancelled() {
+            let learned = Box::pin(tokio::time::timeout(
+                HANDSHAKE_TIMEOUT,
+                has_denials.cancelled(),
+            ));
             let why = "the proxy still waits for the deny lists of its peers";
             learned
                 .await

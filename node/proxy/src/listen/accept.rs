@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use certs::{Identity, Kind};
 use mesh_io::tasks::Tasks;
+use mesh_link::connect::FrameStream;
 use mesh_link::final_end;
 use mesh_link::observe::metrics::{GaugeGuard, NodeMetrics};
 use mesh_link::quic::driver::Connecting;
@@ -20,6 +21,7 @@ use mesh_link::quic::frames::FrameReader;
 use mesh_link::quic::identity::{self, Purpose};
 use mesh_link::quic::{CloseReason, Connection, ConnectionError, RecvStream, SendStream};
 use mesh_proto::close::CloseCode;
+use mesh_proto::denials::Scope;
 use mesh_proto::principal::Principal;
 use mesh_proto::transport_selection::PacketTransport;
 use mesh_proto::wire::{AgentFrame, Open, PeerFrame};
@@ -39,7 +41,7 @@ use crate::peers::Peers;
 
 const LOG_TARGET: &str = "node::proxy::accept";
 
-/// The most denied connections whose hello [`QuicAcceptor::end_predecessors`] awaits at once. Further ones are closed
+/// The most denied connections whose first stream [`QuicAcceptor::serve_denied`] awaits at once. Further ones are closed
 /// at once.
 pub(crate) const DENIED_HELLOS_MAX: usize = 16;
 
@@ -216,7 +218,7 @@ impl QuicAcceptor {
                 self.remember_refusal(identity, &why);
             }
             // Boxed, so that accepted connections do not hold its memory.
-            let ending = Box::pin(self.end_predecessors(&connection, purpose, &holder));
+            let ending = Box::pin(self.serve_denied(&connection, purpose, &holder));
             // The control stream is dropped after the close, so that the client receives the reason before the end of
             // the stream.
             let _control = tokio::time::timeout(timeout, ending).await;
@@ -244,14 +246,14 @@ impl QuicAcceptor {
             .record_connection(&principal, why);
     }
 
-    /// Ends the connections that the `denied` connection was meant to replace.
+    /// Takes signed denials from a `denied` node, or ends the connections that this one was meant to replace.
     ///
     /// A node may have connected earlier with another certificate. If the same process now presents a denied one, its
     /// earlier connections must end too. Several processes can share a name, and only the hello identifies each, so
     /// this function reads the hello of the denied client.
     ///
-    /// Returns the control stream if the client has opened one. Nothing is sent on it.
-    async fn end_predecessors(
+    /// Returns the control stream if the client has opened one.
+    async fn serve_denied(
         &self,
         denied: &Connection,
         purpose: Purpose,
@@ -264,13 +266,8 @@ impl QuicAcceptor {
         let connections = &self.agents.directory.connections;
         let links = &self.peers.links;
         let agent = self.agents.name_of(identity);
-        let is_connected = match purpose {
-            Purpose::Agent => !connections.of(&agent).is_empty(),
-            Purpose::Peer => !links.of(&identity.name).is_empty(),
-            Purpose::User => false,
-        };
-        // There is nothing to end. The connections of users are never ended here.
-        if !is_connected {
+        // The connections of users are never ended here.
+        if purpose == Purpose::User {
             return None;
         }
 
@@ -278,6 +275,14 @@ impl QuicAcceptor {
         let (send, mut recv) = denied.accept_bi().await.ok()?;
         let mut reader = FrameReader::default();
         let open = reader.next(&mut recv).await;
+        if matches!(&open, Ok(Open::Control(open)) if open.is_for_denials()) {
+            let mut stream = FrameStream { send, recv, reader };
+            self.settings
+                .denials
+                .serve(&mut stream, Scope::Signed)
+                .await;
+            return Some((stream.send, stream.recv));
+        }
         // A client that only checks its path sends no hello. Otherwise the `record_*_successor` functions find the
         // earlier connections of the process in the hello, and close them because `denied` is denied.
         if matches!(open, Ok(Open::Control(open)) if !open.is_check_only()) {
@@ -298,6 +303,16 @@ impl QuicAcceptor {
         Some((send, recv))
     }
 
+    /// Whether the client is the signer, and this proxy needs its deny list.
+    fn restores_denials(&self, holder: &CertificateHolder) -> bool {
+        let CertificateHolder::Identity(identity) = holder else {
+            return false;
+        };
+        identity.kind == Kind::Agent
+            && self.settings.has_lost_denials()
+            && self.settings.denial_scope(&self.agents.name_of(identity)) == Scope::All
+    }
+
     /// Serves a connection until it ends.
     pub(crate) async fn serve(&self, client: AuthenticatedClient) {
         let AuthenticatedClient {
@@ -309,11 +324,13 @@ impl QuicAcceptor {
         let own = &self.settings.cluster;
         let _counted = self.node_metrics.count_connection(&connection);
 
-        // A starting proxy makes clients wait until it has the deny lists (`is_learned`) and the shared config of its
-        // peers. Peers do not wait, because they deliver both. `closure` is a reason to admit no client at all: if one
-        // remains after the start, the connection is closed.
+        // A starting proxy makes clients wait until it has the deny lists and the shared config of its peers. Peers do
+        // not wait, because they deliver both. `closure` is a reason to admit no client at all: if one remains after
+        // the start, the connection is closed.
         if purpose != Purpose::Peer
-            && (!self.settings.adoption.is_learned() || self.lifecycle.closure().is_some())
+            && (!self.settings.has_peer_denials.is_cancelled()
+                || self.lifecycle.closure().is_some())
+            && !self.restores_denials(&holder)
         {
             // Boxed, so that later connections do not hold its memory.
             Box::pin(trusted::await_admission(

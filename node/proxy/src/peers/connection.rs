@@ -134,6 +134,7 @@ impl Peers {
             compares_access,
             dead_changes,
         ));
+        tasks.spawn(self.clone().merge_denials(guard.link.clone()));
         for kind in route_tables::RouteKind::ALL {
             tasks.spawn(self.clone().follow_routes(guard.link.clone(), kind));
         }

@@ -29,6 +29,8 @@ use mesh_link::connect::{
 use mesh_link::final_end;
 use mesh_link::quic::keys::EndpointKeys;
 use mesh_link::quic::{Connection, Endpoint, identity};
+use mesh_proto::close::CloseCode;
+use mesh_proto::denials::Scope;
 use mesh_proto::name::NodeName;
 use mesh_proto::transport_selection::PacketTransport;
 use tokio::time::{Instant, timeout_at};
@@ -136,9 +138,22 @@ impl Peers {
         from_new_port: bool,
     ) -> Result<DialledPeer, PeerError> {
         let until = Instant::now() + self.settings.handshake_timeout();
-        let pending =
-            Box::pin(self.handshake(endpoints, remote, None, from_new_port, until)).await?;
-        self.greet_if_new(pending, None).await
+        let handshake =
+            || Box::pin(self.handshake(endpoints, remote.clone(), None, from_new_port, until));
+        let greeted = self.greet_if_new(handshake().await?, None).await;
+
+        // One of the two proxies may have missed the lifting of the other's denial.
+        let denials = &self.settings.denials;
+        if greeted.as_ref().is_err_and(PeerError::is_denial)
+            && denials.status.now().digests.signed != 0
+            && let Ok(pending) = handshake().await
+        {
+            let connection = &pending.dialled.connection;
+            let exchange = Box::pin(denials.exchange(connection, Scope::Signed));
+            let _ = timeout_at(until, exchange).await;
+            connection.close(CloseCode::Done.code().into(), b"");
+        }
+        greeted
     }
 
     /// Serves a connection to `address`, and those that replace it, until all have ended. Returns why the last one

@@ -12,23 +12,23 @@
 //!
 //! This file also defines [`PeerError`], which describes the end of a connection at any stage.
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use mesh_config::DenyList;
 use mesh_config::secret::Digest;
 use mesh_link::connect::{ConnectError, Fingerprint, FrameStream, HandshakeError};
 use mesh_link::quic::frames::{FrameError, FrameReader};
 use mesh_link::quic::{CloseReason, Connection, ConnectionError, WriteError, identity, transport};
 use mesh_proto::close::CloseCode;
+use mesh_proto::denials::Scope;
 use mesh_proto::name::NodeName;
+use mesh_proto::wire::denials::DenialStatus;
 use mesh_proto::wire::{
     Answer, Open, OpenControl, Opened, PeerFrame, PeerHello, Profile, WireError,
 };
 
 use super::Peers;
 use crate::clients::{check, trusted};
-use crate::directory::peer_links::{AnnouncedLists, PeerDenyList};
+use crate::directory::peer_links::AnnouncedLists;
 
 /// Why a connection to a peer failed or ended. In the messages, "it" is the peer.
 #[derive(Debug, thiserror::Error)]
@@ -47,6 +47,9 @@ pub(crate) enum PeerError {
     /// The other side only tests its certificate and the path, and sends no hello.
     #[error("it only checks whether it would be accepted")]
     CheckOnly,
+    /// The other side sends no hello, because one of the two proxies may deny the other.
+    #[error("it only exchanges signed denials")]
+    DenialsOnly,
     /// This proxy has finished its drain, and ends.
     #[error("this proxy is leaving")]
     Left,
@@ -138,6 +141,13 @@ impl PeerError {
         self.close_reason() == Some(CloseReason::Peer(Some(CloseCode::Superseded)))
     }
 
+    /// Whether one of the two proxies denies the other.
+    pub(super) fn is_denial(&self) -> bool {
+        let closed = CloseReason::Peer(Some(CloseCode::Untrusted));
+        matches!(self, Self::Denied(_))
+            || matches!(self, Self::Connection(error) | Self::Untrusted(error) if CloseReason::of(error) == closed)
+    }
+
     fn close_reason(&self) -> Option<CloseReason> {
         let Self::Connection(error) = self else {
             return None;
@@ -185,20 +195,13 @@ pub(super) struct PeerHandshake {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct OwnDigests {
     pub(super) certificate: Fingerprint,
-    pub(super) deny_list: Digest,
+    pub(super) denials: DenialStatus,
     /// The digests of the grants (the rules that allow access) and of the sites (the published host names), in this
     /// order.
     pub(super) config: [Digest; 2],
     /// Whether this proxy is a source or a follower of [shared config](super::snapshots). A report about its snapshot
     /// then follows the hello.
     pub(super) shares_config: bool,
-}
-
-impl OwnDigests {
-    /// Whether the deny list has entries, which follow the hello.
-    pub(super) fn has_denials(&self) -> bool {
-        self.deny_list != DenyList::default().digest()
-    }
 }
 
 /// The digests and the abilities in the hello of a peer. Earlier versions of the program omit them, which leaves the
@@ -219,7 +222,7 @@ impl Peers {
     pub(super) fn own_digests(&self) -> OwnDigests {
         OwnDigests {
             certificate: self.settings.fingerprint(),
-            deny_list: self.settings.deny_digest(),
+            denials: self.settings.denials.status_for(Scope::All),
             config: self.settings.config_digests(),
             shares_config: self.snapshots.report.now().source.is_some(),
         }
@@ -267,6 +270,11 @@ impl Peers {
                 "its first stream is not a control stream",
             ));
         };
+        if open.is_for_denials() {
+            let denials = &self.settings.denials;
+            denials.serve(&mut control, Scope::Signed).await;
+            return Err(PeerError::DenialsOnly);
+        }
         // The dialer only tests whether it would be accepted. The answer has a count of the processes with the dialer's
         // name, which applies only to agents, so it is 0 here.
         if open.is_check_only() {
@@ -319,14 +327,9 @@ impl Peers {
         let digests = PeerDigests {
             certificate: hello.certificate(),
             lists: AnnouncedLists {
-                deny_digest: hello.deny_list(),
-                // The part in a hello has no lines. Its flag shows whether more parts follow; if none do, the list is
-                // empty.
-                deny_list: match hello.deny_part() {
-                    None => PeerDenyList::NotSent,
-                    Some((_, true)) => PeerDenyList::Announced,
-                    Some((_, false)) => PeerDenyList::Complete(Arc::default()),
-                },
+                denial_status: hello.denial_status(),
+                // The part in a hello has no lines. Its flag shows whether more parts follow.
+                has_deny_lines: matches!(hello.deny_part(), Some((_, true))),
                 compares_access: hello.access_part().is_some(),
                 shares_config: hello.snapshot_report().is_some(),
             },
@@ -375,9 +378,9 @@ fn hello(profile: Profile, digests: OwnDigests) -> PeerFrame {
         ext: Vec::new(),
     };
     let hello = hello.with_certificate(digests.certificate);
-    let hello = hello.with_deny_list(digests.deny_list);
-    // The arguments of a part are its lines, and whether more parts follow.
-    let hello = hello.with_deny_part("", digests.has_denials());
+    let hello = hello.with_denial_status(digests.denials);
+    // The arguments of a part are its lines, and whether more parts follow. Only version 0.6.0 awaits denied lines.
+    let hello = hello.with_deny_part("", true);
     let mut hello = hello.with_access_part("", true);
     if digests.shares_config {
         hello = hello.with_snapshot_report(&[]);

@@ -28,7 +28,6 @@ use super::{LOG_TARGET, peer_addresses};
 use crate::context::member_state::is_active;
 use crate::context::settings::ProxySettings;
 use crate::directory::members::SharedMembership;
-use crate::directory::peer_links::PeerLinks;
 
 /// The wait before a write, in which a starting proxy meets most of its peers.
 const WRITE_DELAY: Duration = Duration::from_millis(500);
@@ -81,19 +80,16 @@ impl History {
         self: Arc<Self>,
         settings: Arc<ProxySettings>,
         membership: Arc<SharedMembership>,
-        links: Arc<PeerLinks>,
     ) {
         let mut config = settings.changes();
         let mut members = membership.changes();
-        let mut connections = links.changes();
         self.record_entrances(&settings);
         loop {
-            self.record_peers(&settings, &membership, &links);
+            self.record_peers(&settings, &membership);
             tokio::select! {
                 biased;
                 () = config.changed() => self.record_entrances(&settings),
                 () = members.changed() => {}
-                () = connections.changed() => {}
             }
         }
     }
@@ -120,12 +116,7 @@ impl History {
     }
 
     /// Records the active members of the mesh, and removes the peers that the deny list names.
-    fn record_peers(
-        &self,
-        settings: &ProxySettings,
-        membership: &SharedMembership,
-        links: &PeerLinks,
-    ) {
+    fn record_peers(&self, settings: &ProxySettings, membership: &SharedMembership) {
         let before = self.peers();
         let members = membership
             .members()
@@ -133,21 +124,10 @@ impl History {
             .filter(|member| is_active(member.state))
             .map(|member| member.profile);
         let current: Vec<_> = members
-            .map(|profile| {
-                PastPeer {
-                    appends_denials: match links.best(&profile.name) {
-                        // This marks a peer of an earlier version, recognized by not comparing access rules. When the
-                        // time of an `issued-before` entry changes, such a peer appends a line to the deny list, and
-                        // this proxy must do the same while it has that peer. Without a connection, the recorded value
-                        // stays.
-                        Some(link) => !link.compares_access,
-                        None => before
-                            .iter()
-                            .any(|peer| peer.appends_denials && peer.name == profile.name),
-                    },
-                    addresses: peer_addresses(&profile).to_vec(),
-                    name: profile.name.clone(),
-                }
+            .map(|profile| PastPeer {
+                appends_denials: false,
+                addresses: peer_addresses(&profile).to_vec(),
+                name: profile.name.clone(),
             })
             .collect();
 

@@ -9,11 +9,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::comparison::Comparison;
 use crate::context::lifecycle::Lifecycle;
 use crate::context::member_state::is_active;
 use crate::context::settings::ProxySettings;
 use crate::directory::members::{SharedMembership, Start};
+use crate::directory::peer_links::PeerLinks;
 use crate::directory::route_tables::RouteTable;
 
 const LOG_TARGET: &str = "node::proxy::join";
@@ -31,7 +31,7 @@ pub(crate) struct JoinMonitor {
     /// Has this proxy's copy of each peer's routes, which list the agents at that peer.
     pub(crate) routes: Arc<RouteTable>,
     /// Shows whose deny lists have arrived and are in force.
-    pub(crate) deny_lists: Arc<Comparison>,
+    pub(crate) links: Arc<PeerLinks>,
 }
 
 impl JoinMonitor {
@@ -62,8 +62,8 @@ impl JoinMonitor {
         let joined = tokio::time::timeout(deadline, self.all_known()).await;
 
         let missing = self.missing();
-        // Only a proxy that enforces the deny lists of its peers depends on their arrival.
-        if config.adopt_denials && missing.as_ref().is_none_or(|peers| !peers.is_empty()) {
+        // A proxy without configured peers may be the only one.
+        if !self.settings.has_peer_denials.is_cancelled() && !config.peers.is_empty() {
             tracing::warn!(
                 target: LOG_TARGET,
                 ?deadline,
@@ -73,7 +73,7 @@ impl JoinMonitor {
         }
 
         // Releases the clients whose connections are held until the deny lists have arrived.
-        self.settings.adoption.set_learned();
+        self.settings.has_peer_denials.cancel();
         // `set_joined` returns `false` if the phase of the proxy stays the same, as in a drain. The warnings below
         // would then wrongly state that it serves.
         if self.lifecycle.set_joined(true) && joined.is_err() {
@@ -102,11 +102,14 @@ impl JoinMonitor {
     async fn all_known(&self) {
         let mut members = self.membership.changes();
         let mut copies = self.routes.copied.watch();
-        let mut deny_lists = self.deny_lists.compared.watch();
+        let mut deny_lists = self.links.changes();
         loop {
             members.mark_unchanged();
             copies.mark_unchanged();
             deny_lists.mark_unchanged();
+            if self.has_deny_lists() {
+                self.settings.has_peer_denials.cancel();
+            }
             if self.missing().is_some_and(|peers| peers.is_empty()) {
                 tokio::select! {
                     biased;
@@ -124,6 +127,14 @@ impl JoinMonitor {
         }
     }
 
+    /// Whether a peer is known, and the deny lists of all live ones are in force.
+    fn has_deny_lists(&self) -> bool {
+        let mut members = self.membership.members();
+        members.retain(|member| is_active(member.state));
+        let mut names = members.iter().map(|member| &member.profile.name);
+        !members.is_empty() && names.all(|name| self.links.has_merged_denials(name))
+    }
+
     /// The live peers whose agents or deny lists are not known; `None` if no peer is known.
     fn missing(&self) -> Option<Vec<String>> {
         let mut knows_a_peer = false;
@@ -133,7 +144,7 @@ impl JoinMonitor {
             // The *head* is the version of the copy of the peer's routes. It is `None` until the copy is complete.
             let has_routes = self.routes.copy_head(name).is_some();
             knows_a_peer |= has_routes || is_active(member.state);
-            if is_active(member.state) && !(has_routes && self.deny_lists.has_compared(name)) {
+            if is_active(member.state) && !(has_routes && self.links.has_merged_denials(name)) {
                 missing.push(name.to_string());
             }
         }

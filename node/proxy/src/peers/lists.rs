@@ -2,8 +2,7 @@
 //!
 //! | list | purpose |
 //! |---|---|
-//! | the deny list | the peer compares it with its own, and may enforce its entries |
-//! | the relayed deny entries | entries of other proxies, passed on with a shared config: see [`super::adopter`] |
+//! | the denied lines | only with a peer of version 0.6.0, which has no [list of the cluster](super::denials) |
 //! | the summary of the access rules | the peer compares it with its own: see [`super::comparison`] |
 //!
 //! A list can exceed a frame, so it is split into *parts* of whole lines. After each change, the whole list is sent
@@ -21,7 +20,7 @@ use mesh_proto::wire::peer_update::{PeerList, PeerUpdate};
 
 use super::Peers;
 use super::hello::OwnDigests;
-use crate::directory::peer_links::{PeerDenyList, PeerLink};
+use crate::directory::peer_links::PeerLink;
 
 /// A part is complete once it has at least this many bytes.
 const PART_BYTES: usize = 32 << 10;
@@ -36,10 +35,8 @@ const SUMMARY_BYTES_MAX: usize = 32 << 20;
 ///
 /// Each method counts the updates that it returns as sent, so the caller must send them or end the connection.
 pub(super) struct ListSender {
-    /// The last deny list that was sent. `None` while the peer waits for the parts that the hello has announced.
+    /// The last deny list that was sent, or `None` before the first one.
     deny: Option<Arc<DenyList>>,
-    /// The last relayed entries that were sent, or `None` before the first ones.
-    relayed: Option<DenyList>,
     /// The last summary that was sent, or `None` before the first one.
     access: Option<Arc<AccessSummary>>,
     /// The last report about this proxy's [shared config](super::snapshots). It is sent in one frame.
@@ -49,33 +46,26 @@ pub(super) struct ListSender {
 impl ListSender {
     /// Creates the sender for a connection whose hello was just sent.
     ///
-    /// If the hello has announced no deny entries, the peer assumes an empty list, so an empty list counts as sent. The
-    /// same holds for the report about the shared config.
+    /// If the hello has announced no report about the shared config, an empty one counts as sent.
     pub(super) fn after_hello(announced: OwnDigests) -> Self {
         Self {
-            deny: (!announced.has_denials()).then(Arc::default),
-            relayed: None,
+            deny: None,
             access: None,
             snapshot: (!announced.shares_config).then(Arc::default),
         }
     }
 
-    /// Returns the parts of `list`, unless the peer has it.
+    /// Returns the parts of `list`, unless the peer has it. They are sent twice, because a source or a follower of
+    /// version 0.6.0 enforces only the relayed lines.
     pub(super) fn deny_parts(&mut self, list: &Arc<DenyList>) -> Vec<PeerUpdate> {
         let before = self.deny.replace(list.clone());
-        if before.is_some_and(|sent| Arc::ptr_eq(&sent, list) || sent.entries == list.entries) {
+        if before.is_some_and(|sent| Arc::ptr_eq(&sent, list) || sent.all() == list.all()) {
             return Vec::new();
         }
-        parts(PeerList::Denied, &list.to_text())
-    }
-
-    /// Like [`Self::deny_parts`], for the entries that this proxy relays.
-    pub(super) fn relayed_parts(&mut self, list: DenyList) -> Vec<PeerUpdate> {
-        let sent = self.relayed.as_ref();
-        if sent.is_some_and(|sent| sent.entries == list.entries) {
-            return Vec::new();
-        }
-        parts(PeerList::Relayed, &self.relayed.insert(list).to_text())
+        let text = list.to_text();
+        let mut updates = parts(PeerList::Denied, &text);
+        updates.extend(parts(PeerList::Relayed, &text));
+        updates
     }
 
     /// Returns the update with `report`, unless the peer has it.
@@ -136,8 +126,13 @@ impl Peers {
         part: (&str, bool),
     ) {
         match list {
-            PeerList::Denied => self.receive_deny_part(link, &mut received.denied, part),
-            PeerList::Relayed => self.receive_relayed_part(link, &mut received.relayed, part),
+            PeerList::Denied => {
+                if let Some(entries) = self.receive_lines(link, &mut received.denied, part) {
+                    link.denials.lines.replace(DenyList::from_entries(entries));
+                    self.links.set_denials_merged(link);
+                }
+            }
+            PeerList::Relayed => drop(self.receive_lines(link, &mut received.relayed, part)),
             PeerList::Access => self.receive_access_part(link, &mut received.access, part),
         }
     }
@@ -166,50 +161,11 @@ impl Peers {
         self.links.set_access(link, equal.unwrap_or(summary));
     }
 
-    /// Adds a part of the peer's own deny list. After the last part, stores the list in `link`.
-    fn receive_deny_part(
+    /// Adds a part to the `received` entries, and drops those beyond [`ENTRIES_MAX`]. After the last part, adds all of
+    /// them to the cluster's list, and returns them.
+    fn receive_lines(
         &self,
         link: &PeerLink,
-        received: &mut BTreeSet<DenyEntry>,
-        part: (&str, bool),
-    ) {
-        let Some(entries) = self.collect_entries(received, part) else {
-            return;
-        };
-        // Equal lists share their memory.
-        let links = self.links.all();
-        let others = links.iter().filter_map(|link| link.deny_list().complete());
-        let mut known = others.chain([self.settings.config().deny.clone()]);
-        let equal = known.find(|list| list.entries == entries);
-        let list = equal.unwrap_or_else(|| {
-            Arc::new(DenyList {
-                file: None,
-                entries,
-            })
-        });
-        self.links.set_deny_list(link, PeerDenyList::Complete(list));
-    }
-
-    /// Adds a part of the entries that the peer relays. After the last part, stores them in `link`.
-    fn receive_relayed_part(
-        &self,
-        link: &PeerLink,
-        received: &mut BTreeSet<DenyEntry>,
-        part: (&str, bool),
-    ) {
-        if let Some(entries) = self.collect_entries(received, part) {
-            let list = DenyList {
-                file: None,
-                entries,
-            };
-            self.links.set_relayed_denials(link, Arc::new(list));
-        }
-    }
-
-    /// Adds a part to the `received` entries, and drops those beyond [`ENTRIES_MAX`]. After the last part, takes and
-    /// returns all of them.
-    fn collect_entries(
-        &self,
         received: &mut BTreeSet<DenyEntry>,
         (lines, has_more): (&str, bool),
     ) -> Option<BTreeSet<DenyEntry>> {
@@ -219,6 +175,11 @@ impl Peers {
             .filter_map(|line| DenyEntry::parse(line, &self.settings.cluster).ok());
         received.extend(entries.take(ENTRIES_MAX - received.len()));
         debug_assert!(received.len() <= ENTRIES_MAX);
-        (!has_more).then(|| std::mem::take(received))
+        if has_more {
+            return None;
+        }
+        let origin = format!("tls.deny at {}", link.name);
+        self.settings.denials.add_lines(received, &origin);
+        Some(std::mem::take(received))
     }
 }

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | *source* | the proxy with `proxy.serve_config`, whose files are shared |
 //! | *follower* | a proxy with `proxy.follow`, which names its source |
-//! | *snapshot* | one version of the source's shared files and deny list: [`SavedSnapshot`] |
+//! | *snapshot* | one version of the source's shared files: [`SavedSnapshot`] |
 //! | *copy* | the files of a snapshot that are in force at a follower |
 //! | *lineage* | the ancestry of a snapshot. It *covers* another lineage if it equals it or descends from it |
 //! | *run* | a random id in the lineage for the snapshots that a source publishes during one start |
@@ -97,12 +97,17 @@ struct State {
     run: Option<u64>,
     /// Set while this proxy is a source, even a closed one.
     offer: Option<Offer>,
-    /// Whether a follower already enforces `saved.deny`, the deny list of the snapshot. The next refresh does so if
-    /// not.
-    has_inherited: bool,
     /// Why a follower has rejected the last snapshot.
     rejection: Option<String>,
     fetch_error: Option<String>,
+}
+
+impl State {
+    /// Clears the errors of a follower.
+    fn end_following(&mut self) {
+        self.rejection = None;
+        self.fetch_error = None;
+    }
 }
 
 /// Reads the saved snapshot. At a follower, also replaces the shared files in `config` with the saved copy, if they
@@ -139,6 +144,12 @@ impl Snapshots {
         links: Arc<PeerLinks>,
         history: Arc<History>,
     ) -> Self {
+        let config = settings.config();
+        if let Some(saved) = &saved
+            && (config.follow.is_some() || config.serve_config.is_some())
+        {
+            settings.denials.inherit(saved.denials(&settings.cluster));
+        }
         let state = State {
             is_starting: true,
             // The number 0 means that a source saved this state before it had published a snapshot. It may not have met
@@ -169,8 +180,8 @@ impl Snapshots {
         let mut own = self.settings.changes();
         let mut peers = self.links.changes();
         // A starting source waits until each follower has reported, and that follower's deny entries are in force here.
-        // So the wait can also end when such entries are adopted, or when the operator removes a follower.
-        let mut adopted = self.settings.adoption.denials.changes();
+        // So the wait can also end when the operator removes a follower.
+        let mut denials = self.settings.denials.status.changes();
         let mut forgotten = self.history.changes.watch();
         let deadline = self.lifecycle.started + self.settings.config().join_deadline;
         loop {
@@ -184,7 +195,7 @@ impl Snapshots {
                 }
                 () = own.changed() => {}
                 () = peers.changed() => {}
-                () = adopted.changed() => {}
+                () = denials.changed() => {}
                 () = forgotten.changed() => {}
             }
         }
@@ -220,7 +231,7 @@ impl Snapshots {
             (Some(source), _) => (Some(source), self.refresh_follower(state, source)),
             (None, Some(files)) => (Some(&self.settings.name), self.refresh_source(state, files)),
             (None, None) => {
-                self.end_following(state);
+                state.end_following();
                 // Drop the copy, which would be outdated when this proxy follows again.
                 if state.saved.copy.take().is_some() {
                     state.saved.is_current = false;
@@ -232,6 +243,10 @@ impl Snapshots {
             }
         };
         self.assert_invariants(state, closure);
+        let closure = closure.or(self
+            .settings
+            .has_lost_denials()
+            .then_some(Closure::LostDenials));
 
         let report = source.map_or_else(SnapshotReport::default, |source| SnapshotReport {
             source: Some(source.clone()),
@@ -261,9 +276,8 @@ impl Snapshots {
     /// Checks what holds after each refresh, whose result is `closure`.
     fn assert_invariants(&self, state: &State, closure: Option<Closure>) {
         if state.offer.is_some() {
-            // A source owns the saved snapshot, inherits no denials, and is closed while a follower is ahead.
+            // A source owns the saved snapshot, and is closed while a follower is ahead.
             debug_assert_eq!(state.saved.source.as_ref(), Some(&self.settings.name));
-            debug_assert!(!state.has_inherited);
             debug_assert_eq!(
                 closure == Some(Closure::Behind),
                 !state.saved.ahead.is_empty()

@@ -7,6 +7,7 @@
 //! |---|---|
 //! | `Dial` | the router connects it here, and never forwards it to another peer |
 //! | `Routes`, `ClusterRoutes` | the agents or other clusters that are connected here: see [`super::routes`] |
+//! | `Control` for denials | an exchange of deny lists |
 //! | `Find` | whether an agent is connected here |
 //! | `Acme` | this proxy's report about the certificates of sites, which can include private keys |
 //! | `Read` | a report for the admin API ([`super::reads`]), or the shared config ([`super::snapshots`]) |
@@ -17,6 +18,7 @@
 use std::sync::Arc;
 
 use mesh_link::quic::{RecvStream, SendStream, frames};
+use mesh_proto::denials::Scope;
 use mesh_proto::refusal::Reason;
 use mesh_proto::wire::acme::{AcmeQuery, PeerOpening};
 use mesh_proto::wire::{Open, Opened};
@@ -111,6 +113,10 @@ impl Peers {
             Open::Admin(_) => {
                 let what = "only users can send requests to the admin API, and not other proxies";
                 inbound.refuse(Reason::Unsupported, what).await;
+            }
+            Open::Control(open) if open.is_for_denials() => {
+                let _in_use = link.connection.streams.token();
+                inbound.exchange_denials(Scope::All).await;
             }
             Open::Control(_) => {
                 let what = "this connection has a control stream already";

@@ -42,10 +42,8 @@ struct OwnStateReporter<'a> {
     lists: ListSender,
     /// Whether the peer was asked to report the round-trip times to its agents.
     wants_round_trips: bool,
-    /// The versions of the config and of the adopted denials at the last call of [`Self::updates`]. *Adopted* denials
-    /// are the deny entries of other proxies that this one enforces: see [`super::adopter`].
+    /// The version of the config at the last call of [`Self::updates`].
     config_version: Option<u64>,
-    denials_version: Option<u64>,
     /// Signals changes of the membership, which include those of this proxy's own profile.
     members: Watcher,
     config: Watcher,
@@ -73,17 +71,8 @@ impl OwnStateReporter<'_> {
         let peers = self.peers;
         let mut updates = Vec::new();
 
-        // The report about the shared config is read before the deny list and sent after it, so that the peer already
-        // has the denials of the reported snapshot.
-        let snapshot = peers.snapshots.report.now();
-
-        // Compare versions, because comparing the sites or the deny entries themselves would take too long for each
-        // call.
+        // Compare versions, because comparing the sites themselves would take too long for each call.
         let is_config_new = is_new(&mut self.config_version, peers.settings.config.version());
-        let are_denials_new = is_new(
-            &mut self.denials_version,
-            peers.settings.adoption.denials.version(),
-        );
         // This proxy needs the round-trip times only while a site or a port has `prefer = "near"`.
         if is_config_new && peers.settings.config().prefers_near_agents() != self.wants_round_trips
         {
@@ -91,16 +80,16 @@ impl OwnStateReporter<'_> {
             updates.push(PeerUpdate::WantsRoundTrips(self.wants_round_trips));
         }
 
-        // Proxies that share a config also *relay* a second list of deny entries to each other (see `adopter.rs`). An
-        // entry can move from that list to the deny list, and the peer must always have it in one of them. So the
-        // relayed list too is read before the deny list, and sent after it.
-        let relayed = (is_config_new || are_denials_new)
-            .then(|| peers.entries_to_relay(&self.link.name))
-            .flatten();
-        updates.extend(self.lists.deny_parts(&peers.settings.config().deny));
-        if let Some(entries) = relayed {
-            updates.extend(self.lists.relayed_parts(entries));
+        // The report about the shared config is read before the deny list and sent after it, so that a follower knows
+        // of the denials before it receives the grants of the same reload.
+        let snapshot = peers.snapshots.report.now();
+        let digests = peers.own_digests();
+        if self.link.denials.takes_only_lines() {
+            updates.extend(self.lists.deny_parts(&peers.settings.config().deny));
+        } else if digests.denials != self.sent_digests.denials {
+            updates.push(PeerUpdate::Denials(digests.denials));
         }
+        self.sent_digests.denials = digests.denials;
         updates.extend(self.lists.snapshot_report(&snapshot));
         if self.compares_access {
             updates.extend(
@@ -109,7 +98,6 @@ impl OwnStateReporter<'_> {
             );
         }
 
-        let digests = peers.own_digests();
         // A new certificate needs a new handshake, which is up to the proxy that has dialled the connection. Only that
         // proxy has `dialled`.
         if let Some(certificates) = &self.link.dialled {
@@ -123,7 +111,6 @@ impl OwnStateReporter<'_> {
             self.sent_digests = digests;
             updates.push(PeerUpdate::Digests {
                 certificate: Some(digests.certificate),
-                deny_list: Some(digests.deny_list),
                 config: Some(digests.config),
             });
         }
@@ -161,10 +148,9 @@ impl Peers {
             lists: ListSender::after_hello(sent_digests),
             wants_round_trips: false,
             config_version: None,
-            denials_version: None,
             members: self.membership.changes(),
             config: self.settings.changes(),
-            denials: self.settings.adoption.denials.changes(),
+            denials: self.settings.denials.status.changes(),
             access: self.settings.access_summary.changes(),
             snapshot: self.snapshots.report.changes(),
         };
@@ -236,15 +222,12 @@ impl Peers {
             } => self.receive_part(link, parts, list, (&lines, has_more)),
             PeerUpdate::Digests {
                 certificate,
-                deny_list,
                 config,
             } => {
                 link.check_reported(certificate);
                 link.record_config_digests(config);
-                if let Some(digest) = deny_list {
-                    self.links.set_deny_digest(link, digest);
-                }
             }
+            PeerUpdate::Denials(status) => drop(link.denials.status.replace(Some(status))),
             PeerUpdate::SnapshotReport(json) => {
                 // An invalid report counts as that of a proxy that shares no config.
                 let report = serde_json::from_slice(&json).unwrap_or_default();

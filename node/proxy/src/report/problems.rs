@@ -19,6 +19,7 @@ use super::sites::faults::{self, SiteFaults};
 use crate::context::lifecycle::Phase;
 use crate::context::member_state::{highest_generations, is_active, state_name};
 use crate::directory::absent::DisconnectCause;
+use crate::peers::denials;
 
 /// How long the attempt of an expired agent is a problem. An agent that cannot start tries only once.
 const EXPIRED_ATTEMPT_AGE_MAX: Duration = Duration::from_secs(24 * 3600);
@@ -63,9 +64,9 @@ impl ProxyReporter {
         problems.extend(self.superseded());
         problems.extend(self.snapshots.problems());
         problems.extend(self.settings.default_access.problem());
-        problems.extend(self.settings.denials.problem());
+        problems.extend(self.settings.denials.problems());
         problems.extend(self.settings.last_reload.problems());
-        problems.extend(self.comparison.deny_problem());
+        problems.extend(denials::problem(&self.links));
         problems.extend(self.comparison.access_problem(|peer| {
             self.lifecycle.phase().is_leaving()
                 || self.membership.state(peer) == Some(MemberState::Draining)

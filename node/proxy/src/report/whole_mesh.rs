@@ -48,7 +48,9 @@ pub(super) enum Query {
     },
     Overview,
     User(NodeName),
+    /// Whether the proxy has saved this entry.
     Denial(String),
+    DenyMatches(String),
     /// The records after this name.
     Offline(Option<NodeName>),
     /// The records of these agents.
@@ -185,8 +187,10 @@ impl ProxyReporter {
                 let part = self.access_part_for_peer(&query, known).await;
                 serde_json::to_vec(&part.map_err(AnswerError::Invalid)?)
             }
-            (Query::Denial(entry), _) => {
-                serde_json::to_vec(&self.settings.denials.is_stored(&entry))
+            (Query::Denial(entry), _) => serde_json::to_vec(&self.has_saved_denial(&entry)),
+            (Query::DenyMatches(entry), _) => {
+                let found = self.deny_matches(&entry).await;
+                serde_json::to_vec(&found.map_err(AnswerError::invalid)?)
             }
             (Query::User(name), _) => serde_json::to_vec(&self.connected_user(&name)),
             (Query::Offline(after), _) => serde_json::to_vec(&self.offline_part(after.as_ref())),

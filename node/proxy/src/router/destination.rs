@@ -153,6 +153,7 @@ impl Router {
         }
         // Every identity must be able to renew its certificate, whatever its grants are.
         if self.is_renewal(request) {
+            self.check_agent(&destination)?;
             return Ok((destination, AllowedBy::Renewal));
         }
 
@@ -165,8 +166,20 @@ impl Router {
                 let ends_default = policy.has_default_dial() && request.attributes.chooses_target();
                 Refusal::new(Reason::NotAllowed, self.diagnose(&missing, ends_default))
             })?;
+        self.check_agent(&destination)?;
         let rule = grant.map_or(AllowedBy::Default, |grant| AllowedBy::Grant(policy, grant));
         Ok((destination, rule))
+    }
+
+    /// Refuses an agent that is denied by name, because a peer that lacks the entry may still hold it.
+    fn check_agent(&self, destination: &Destination) -> Result<(), Refusal> {
+        let Destination::Agent(name) = destination else {
+            return Ok(());
+        };
+        let checked = self
+            .settings
+            .check_principal(&Principal::Agent(name.clone()));
+        checked.map_err(|why| Refusal::new(Reason::NoAgent, why))
     }
 
     /// Whether the grants of an allowed dial also cover its target if that is only an alias. If not, the agent must

@@ -23,6 +23,7 @@ use futures_util::FutureExt as _;
 use mesh_io::forward;
 use mesh_io::tasks::when_woken;
 use mesh_link::answer::{answer, refuse};
+use mesh_link::connect::FrameStream;
 use mesh_link::dial::Resumption;
 use mesh_link::flow;
 use mesh_link::observe::metrics::StreamMeter;
@@ -30,6 +31,7 @@ use mesh_link::quic::frames::{FrameError, FrameReader};
 use mesh_link::quic::{RecvStream, SendStream, TunnelRecv, TunnelSend, TunnelStream};
 use mesh_proto::actor::Actor;
 use mesh_proto::close::ResetCode;
+use mesh_proto::denials::Scope;
 use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
 use mesh_proto::target::IpProtocol;
@@ -210,6 +212,17 @@ impl InboundStream<'_> {
         let answer = self.router.env.hooks.encode(&Answer::Opened(opened)).ok()?;
         self.send.write_all(&answer).await.ok()?;
         Some((self.send, self.recv))
+    }
+
+    /// Serves an exchange of deny lists. `scope` is what the client may read and add.
+    pub(crate) async fn exchange_denials(self, scope: Scope) {
+        let mut stream = FrameStream {
+            send: self.send,
+            recv: self.recv,
+            reader: FrameReader::default(),
+        };
+        drop(self.meter);
+        Box::pin(self.router.settings.denials.serve(&mut stream, scope)).await;
     }
 
     /// Dials the target, and forwards bytes until one side ends the stream.

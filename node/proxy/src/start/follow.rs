@@ -97,7 +97,6 @@ impl ProxyReload {
         if snapshot.source.as_ref() != Some(&link.name) || !self.snapshots.accepts(&snapshot) {
             return Err("it does not descend from the copy of this proxy".into());
         }
-        self.snapshots.add_denials(&snapshot);
         let applied = self.apply_combined(combined);
         let removals = self.apply_removals(&files);
         match &applied {

@@ -64,12 +64,9 @@ impl ProxyReload {
     /// for gossip.
     pub fn apply(&self, mut new: ProxySpec) -> Result<Reloaded, StartError> {
         let (written, loaded) = (new.clone(), new.deny.clone());
-        if new.follow.is_some() {
-            new.deny = self.settings.denials.with_additions(&loaded);
-            if self.snapshots.copy().is_none() {
-                // Listeners and open streams last until the first snapshot decides.
-                new.take_access(&self.settings.config());
-            }
+        if new.follow.is_some() && self.snapshots.copy().is_none() {
+            // Listeners and open streams last until the first snapshot decides.
+            new.take_access(&self.settings.config());
         }
         let reloaded = self.replace(new, Some(loaded))?;
         self.settings.written.replace(written);

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use mesh_link::connect::Transports;
+use mesh_link::denied;
 use mesh_link::hooks::Hooks;
 use mesh_link::observe::metrics::MetricsError;
 use mesh_pool::metrics::AgentMetrics;
@@ -118,13 +119,14 @@ impl Proxy {
             cut,
             history
                 .clone()
-                .record(settings.clone(), self.membership.clone(), links.clone()),
+                .record(settings.clone(), self.membership.clone()),
         );
         if let Some(state_dir) = state_dir {
+            let denials = settings.denials.clone();
+            tasks.spawn_until(cut, denials.save_to(state_dir.join(denied::FILE_NAME)));
             tasks.spawn_until(cut, history.clone().store(state_dir));
         }
         tasks.spawn_until(cut, comparison.run(settings.clone(), links.clone()));
-        tasks.spawn_until(cut, settings.denials.clone().save());
         let sites = SiteMonitor {
             settings: self.settings.clone(),
             lifecycle: self.lifecycle.clone(),
@@ -230,13 +232,14 @@ impl Proxy {
             metrics: self.env.metrics.clone(),
             cut: cut.clone(),
         }));
+        let links = peers.links.clone();
         tasks.spawn_until(cut, peers.announce_routes());
         let join = JoinMonitor {
             settings: self.settings.clone(),
             lifecycle: self.lifecycle.clone(),
             membership: self.membership.clone(),
             routes: self.directory.agent_routes.clone(),
-            deny_lists: self.reporter.comparison.clone(),
+            links,
         };
         tasks.spawn_until(cut, join.run());
     }

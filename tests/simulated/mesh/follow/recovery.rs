@@ -148,7 +148,6 @@ fn a_follower_refuses_a_higher_number_of_another_lineage() -> Result {
 
             hosts.keep(0, &hosts.shared(0)?.digest)?;
             hosts.all_admit("ann bob").await?;
-            ensure!(fs::read_to_string(hosts.path(0, "denied"))?.contains("alice"));
             Ok(())
         },
     )
@@ -172,7 +171,6 @@ fn a_follower_replaces_the_source_and_keeps_its_denials() -> Result {
                 .change(1, "shared/web.tokens", &tokens(&["ann"]))
                 .await?;
             assert_eq!(hosts.admitted(2).await?, "ann");
-            ensure!(fs::read_to_string(hosts.path(1, "denied"))?.contains("alice"));
 
             hosts.restart(0).await?;
             hosts.world.run_for(60 * SECOND).await;
@@ -212,35 +210,6 @@ fn a_new_source_that_had_rejected_a_snapshot_is_behind() -> Result {
                 ["", "ann bob"]
             );
             hosts.reports(1, &["--from proxy-3"])
-        },
-    )
-}
-
-#[test]
-fn a_new_source_keeps_denials_that_its_file_has_not_taken() -> Result {
-    run(
-        "a_new_source_keeps_denials_that_its_file_has_not_taken",
-        async |world| {
-            let mut hosts = Hosts::start(world, 2).await?;
-
-            hosts.change(0, "denied", "user:alice\n").await?;
-            hosts.stop(0).await?;
-            let saved = hosts.saved(1)?;
-            write_copy(&hosts, 1, &saved)?;
-            hosts.configure(1, SOURCE)?;
-            hosts.reload(1)?;
-            obstruct(&hosts.path(1, "denied"))?;
-            hosts.stop(1).await?;
-            fs::remove_dir(hosts.path(1, "denied"))?;
-            hosts.write(1, "denied", "")?;
-            hosts.restart(1).await?;
-            hosts.world.run_for(60 * SECOND).await;
-            assert_eq!(hosts.admitted(1).await?, "ann bob");
-            // Once the file has the entry, it can be withdrawn there.
-            hosts.reload(1)?;
-            hosts.change(1, "denied", "").await?;
-            assert_eq!(hosts.admitted(1).await?, "ann bob alice");
-            Ok(())
         },
     )
 }

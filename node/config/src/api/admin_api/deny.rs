@@ -138,8 +138,10 @@ impl DenyMatches {
     /// Adds the matches at another proxy.
     pub fn merge(&mut self, other: Self) {
         let room = Self::CONNECTED_MAX.saturating_sub(self.connected.len());
-        self.connected.extend(other.connected.into_iter().take(room));
-        self.enrolled_by.extend(other.enrolled_by.into_iter().take(room));
+        self.connected
+            .extend(other.connected.into_iter().take(room));
+        self.enrolled_by
+            .extend(other.enrolled_by.into_iter().take(room));
         self.is_known_agent |= other.is_known_agent;
         self.is_enrolment_file |= other.is_enrolment_file;
         self.older_agents = self.older_agents.max(other.older_agents);

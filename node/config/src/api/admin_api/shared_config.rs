@@ -47,7 +47,7 @@ pub enum FollowerState {
     Applied,
     /// It has not received the snapshot yet.
     Pending,
-    /// Only the removals and the denials are in force there.
+    /// Only the removals are in force there.
     Rejected,
     /// It has changes that the source lacks.
     Ahead,

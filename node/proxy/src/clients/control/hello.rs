@@ -11,6 +11,7 @@
 
 use certs::Identity;
 use mesh_config::DuplicateNames;
+use mesh_link::connect::FrameStream;
 use mesh_link::quic::frames::FrameReader;
 use mesh_link::quic::{Connection, SendStream, transport};
 use mesh_link::trust::Side;
@@ -40,6 +41,12 @@ impl AgentServer {
             return Err(HelloError::NotControl);
         };
 
+        let scope = self.settings.denial_scope(agent);
+        if open.is_for_denials() {
+            let mut stream = FrameStream { send, recv, reader };
+            Box::pin(self.settings.denials.serve(&mut stream, scope)).await;
+            return Err(HelloError::Probe);
+        }
         if open.is_probe() {
             let opened = Opened::default().with_round_trips(&self.router.links.round_trips());
             let answer = self.env.hooks.encode(&Answer::Opened(opened))?;
@@ -75,6 +82,7 @@ impl AgentServer {
             version,
             host: hello.host(),
             is_share: share.is_some(),
+            keeps_denials: hello.keeps_denials(),
             streams_max: hello.streams_max(),
             services,
             failing: hello.failing(),
@@ -134,6 +142,8 @@ impl AgentServer {
         let site_certificates = self.acme.changes();
         let members = self.members(quic, sent_members.clone(), share.as_ref(), sent_certificate);
         let members = self.with_round_trips(members, &sent_members);
+        let sent_denials = self.settings.denials.status_for(scope);
+        let members = members.with_denial_status(sent_denials);
         let sent_wait = members.certificate_wait();
         answer.extend(self.env.hooks.encode(&ProxyFrame::Members(members))?);
         send.write_all(&answer).await?;
@@ -151,6 +161,7 @@ impl AgentServer {
             reader,
             sent_members,
             sent_certificate,
+            sent_denials,
             route: Some(route),
             awaits_release: false,
             share,

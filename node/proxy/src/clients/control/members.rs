@@ -5,11 +5,12 @@
 //! also sends all of them at intervals, which is called a *refresh*.
 //!
 //! The same frame carries the proxy's other information for the agent: settings, the fingerprint of its certificate,
-//! the URLs for `mesh share`, and the addresses of other processes with the agent's identity.
+//! the status of its deny list, the URLs for `mesh share`, and the addresses of other processes with the agent's identity.
 
 use mesh_link::connect::Fingerprint;
 use mesh_link::quic::Connection;
 use mesh_proto::name::AgentName;
+use mesh_proto::wire::denials::DenialStatus;
 use mesh_proto::wire::{Member, Members};
 
 use super::{AgentServer, ControlStream};
@@ -20,6 +21,7 @@ impl AgentServer {
     pub(super) fn next_members(
         &self,
         quic: &Connection,
+        agent: &AgentName,
         control: &mut ControlStream,
         is_refresh: bool,
     ) -> Members {
@@ -42,10 +44,18 @@ impl AgentServer {
             members = self.with_round_trips(members, &control.sent_members);
         }
         control.sent_wait = members.certificate_wait();
+        control.sent_denials = self.denial_status(agent);
+        members = members.with_denial_status(control.sent_denials);
         match &control.cloned {
             Some(cloned) => members.with_clones(&cloned.addresses),
             None => members,
         }
+    }
+
+    /// Returns the status of the deny list for an agent.
+    pub(super) fn denial_status(&self, agent: &AgentName) -> DenialStatus {
+        let scope = self.settings.denial_scope(agent);
+        self.settings.denials.status_for(scope)
     }
 
     /// Adds the round trips from this proxy to its peers, which help an agent to choose proxies. Adds none if this

@@ -7,7 +7,7 @@
 //! | the agent opens a stream | a task serves it as a dial of the agent |
 //! | the connection falls [silent](mesh_proto::silence) while it has streams | peers are notified |
 //! | the proxies of the mesh change, or their refresh is due | the agent receives a `Members` frame |
-//! | this proxy's certificate, or the URLs for `mesh share`, may have changed | the same |
+//! | this proxy's certificate, its deny list, or the URLs for `mesh share`, may have changed | the same |
 //! | other processes with the agent's identity (*clones*) appear or end | the same |
 //! | this proxy begins to drain | the agent receives `Draining` |
 
@@ -52,6 +52,7 @@ impl AgentServer {
         let mut is_silent = false;
         let mut changes = self.membership.changes();
         let mut config_changes = self.settings.changes();
+        let mut denial_changes = self.settings.denials.status.changes();
         let mut drain_rounds = self.lifecycle.drain_rounds.watch();
 
         // The first refresh comes after a random fraction of the interval, so that agents that connected together are
@@ -88,6 +89,10 @@ impl AgentServer {
                 if self.send(&mut control.send, &notice).await.is_err() {
                     return write_failure(quic);
                 }
+            }
+
+            if control.sent_denials != self.denial_status(&connection.agent) {
+                notify_at = Some(Instant::now());
             }
 
             tokio::select! {
@@ -138,7 +143,7 @@ impl AgentServer {
                         refresh = Instant::now() + refresh_interval;
                     }
                     connection.quic.count_packets(&self.env.node_metrics);
-                    let members = self.next_members(quic, &mut control, is_refresh);
+                    let members = self.next_members(quic, &connection.agent, &mut control, is_refresh);
                     if self.send(&mut control.send, &ProxyFrame::Members(members)).await.is_err() {
                         return write_failure(quic);
                     }
@@ -146,7 +151,7 @@ impl AgentServer {
                 // The drain of a mesh's only proxy closes idle connections to targets in rounds. The agent is asked to
                 // close its idle streams in each round.
                 () = drain_rounds.changed() => if connection.streams() > 0 {
-                    let members = self.next_members(quic, &mut control, false).closing_idle_streams();
+                    let members = self.next_members(quic, &connection.agent, &mut control, false).closing_idle_streams();
                     if self.send(&mut control.send, &ProxyFrame::Members(members)).await.is_err() {
                         return write_failure(quic);
                     }
@@ -167,7 +172,8 @@ impl AgentServer {
                     };
                     clone_check.as_mut().reset(next);
                 }
-                // Only wakes the loop, which sends the notice at its top.
+                // These only wake the loop, which reacts at its top.
+                () = denial_changes.changed() => {}
                 () = drain_begun.changed(), if !is_drain_sent => {}
             }
         }

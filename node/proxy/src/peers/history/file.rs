@@ -36,9 +36,7 @@ pub struct PastPeer {
     pub name: NodeName,
     /// The addresses at which other proxies dial it.
     pub addresses: Vec<String>,
-    /// Whether the peer runs an earlier version that edits its deny list differently. When the time of an
-    /// `issued-before` entry changes, that version appends a second entry instead of updating the first. While any
-    /// recorded peer does so, this proxy appends too, so that the lists stay equal.
+    /// Unused. Version 0.6.0 cannot read the file without it.
     pub appends_denials: bool,
 }
 

@@ -1,7 +1,7 @@
 //! Decides which versions of a shared config this proxy takes, if it is a *follower*: a proxy that copies its config
 //! from another proxy, its *source*.
 //!
-//! A *snapshot* is one version of the source's config files and deny list. The *copy* is the files that are in force at
+//! A *snapshot* is one version of the source's config files. The *copy* is the files that are in force at
 //! the follower. The *lineage* is a snapshot's ancestry: `a.covers(b)` means that `a` equals `b` or descends from it.
 //! Both proxies send each other a *report* that describes their last snapshot. [`crate::peers::snapshots`] has the
 //! state.
@@ -11,17 +11,12 @@
 //!
 //! 1. [`Snapshots::wanted`] returns the snapshot to fetch.
 //! 2. [`Snapshots::accepts`] checks the fetched snapshot.
-//! 3. [`Snapshots::add_denials`] enforces its deny list. The caller then tries to apply its files.
-//! 4. [`Snapshots::record`] stores the result, which the source receives in the next report.
-//!
-//! A follower *inherits* the deny list of the snapshot: it enforces those entries in addition to its own, even if it
-//! rejects the files.
+//! 3. The caller tries to apply its files. [`Snapshots::record`] stores the result, which the source receives in the
+//!    next report.
 
 use std::sync::Arc;
 
-use certs::{Identity, Kind};
 use mesh_config::snapshot::{SavedSnapshot, SharedFiles, SnapshotReport};
-use mesh_config::{DenyEntry, DenyList};
 use mesh_io::message::truncated;
 use mesh_proto::name::NodeName;
 
@@ -39,18 +34,16 @@ impl Snapshots {
         if state.saved.source.as_ref() == Some(&self.settings.name) {
             // This proxy was a source before the operator made it a follower, so discard its own snapshot. If it
             // reported that snapshot, the new source would consider itself outdated and stop admitting clients.
-            state.saved = SavedSnapshot::default();
+            state.saved = SavedSnapshot {
+                deny: std::mem::take(&mut state.saved.deny),
+                ..SavedSnapshot::default()
+            };
             self.changes.notify();
-        }
-        // Enforce the saved deny list, unless that is already done. The flag is clear after the saved snapshot has
-        // changed, and when this proxy has just become a follower.
-        if !std::mem::replace(&mut state.has_inherited, true) {
-            self.inherit(self.denials_of(&state.saved));
         }
 
         // The start is over when this follower has applied or rejected the snapshot that the source offers now.
-        let has_offered_snapshot = self.offered(source).is_some_and(|(link, report)| {
-            report.lineage == state.saved.lineage && self.has_adopted_relayed(&link)
+        let has_offered_snapshot = self.offered(source).is_some_and(|(_, report)| {
+            report.lineage == state.saved.lineage && self.links.has_merged_denials(source)
         });
         let is_applied_or_rejected = state.saved.is_current || state.rejection.is_some();
         if has_offered_snapshot && is_applied_or_rejected {
@@ -60,45 +53,6 @@ impl Snapshots {
             true => Some(Closure::Starting),
             false => state.saved.copy.is_none().then_some(Closure::NoCopy),
         }
-    }
-
-    /// Whether the deny entries that the source has passed on from other proxies are in force. Another task adopts
-    /// them: see `peers/adopter.rs`.
-    fn has_adopted_relayed(&self, source: &PeerLink) -> bool {
-        let relayed = source.relayed_denials().unwrap_or_default();
-        let adopted = self.settings.adoption.denials.now();
-        relayed.entries.is_subset(&adopted.of_source().entries)
-    }
-
-    /// Clears the errors of a follower, and stops enforcing the inherited deny list.
-    pub(super) fn end_following(&self, state: &mut State) {
-        state.rejection = None;
-        state.fetch_error = None;
-        if std::mem::take(&mut state.has_inherited) {
-            self.inherit(DenyList::default());
-        }
-    }
-
-    /// Replaces the inherited deny entries with `list`.
-    fn inherit(&self, list: DenyList) {
-        self.settings
-            .denials
-            .inherit(list, |deny| self.settings.set_deny_list(&deny));
-    }
-
-    /// Returns the deny list to inherit from `snapshot`. Leaves out the name of the source itself, because no later
-    /// snapshot could arrive to withdraw that entry.
-    fn denials_of(&self, snapshot: &SavedSnapshot) -> DenyList {
-        let cluster = self.settings.cluster.clone();
-        let mut list = snapshot.deny_list(&cluster);
-        if let Some(name) = snapshot.source.clone() {
-            list.entries.remove(&DenyEntry::Identity(Identity {
-                cluster,
-                kind: Kind::Proxy,
-                name,
-            }));
-        }
-        list
     }
 
     /// Returns the connection to the source and its report, if it offers a snapshot.
@@ -130,15 +84,6 @@ impl Snapshots {
         self.state.lock().saved.copy.clone()
     }
 
-    /// Enforces the new denials of a snapshot before its files can grant anything. The earlier denials stay in force
-    /// until [`Self::record`], because the earlier files still are.
-    pub(crate) fn add_denials(&self, snapshot: &SavedSnapshot) {
-        let mut list = self.denials_of(snapshot);
-        list.entries
-            .extend(self.denials_of(&self.state.lock().saved).entries);
-        self.inherit(list);
-    }
-
     /// Records a snapshot after the attempt to apply it. `rejection` is the reason if that attempt has failed.
     ///
     /// The caller sets `snapshot.copy` to the files that are now in force. After a rejection, those are the earlier
@@ -157,20 +102,15 @@ impl Snapshots {
             truncated(&reason, REJECTION_CHARS_MAX).replace(char::is_control, " ")
         });
 
-        if let Some(error) = &rejection {
-            // Keep the earlier denials too. The source may have lifted one because it has also removed a grant, and
-            // that removal is not in force here.
-            let mut denials = snapshot.deny_list(&self.settings.cluster);
-            denials
-                .entries
-                .extend(state.saved.deny_list(&self.settings.cluster).entries);
-            snapshot.deny = denials.to_text();
-            if rejection != state.rejection {
-                let number = snapshot.lineage.number();
-                tracing::error!(target: LOG_TARGET, number, error, "rejected a snapshot of the source; only its denials and its removals from tokens_file and client_ca apply");
-            }
+        if let Some(error) = &rejection
+            && rejection != state.rejection
+        {
+            let number = snapshot.lineage.number();
+            tracing::error!(target: LOG_TARGET, number, error, "rejected a snapshot of the source; only its removals from tokens_file and client_ca apply");
         }
 
+        // These lines may deny proxies, which the key of the source must not be able to do or to undo.
+        snapshot.deny.clone_from(&state.saved.deny);
         // `lineage` is that of the last snapshot received, and `applied` is that of the files in force.
         snapshot.is_current = rejection.is_none();
         snapshot.applied = if snapshot.is_current {
@@ -182,8 +122,6 @@ impl Snapshots {
         state.fetch_error = None;
         if state.saved != snapshot {
             state.saved = snapshot;
-            // The refresh below inherits the deny list of this snapshot.
-            state.has_inherited = false;
             self.changes.notify();
         }
         self.refresh_locked(&mut state);

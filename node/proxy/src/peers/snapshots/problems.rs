@@ -182,7 +182,7 @@ fn rejected(state: &State, source: &NodeName) -> Option<Finding> {
     let (number, reason) = (state.saved.lineage.number(), state.rejection.as_ref()?);
     Some((
         format!("this proxy has rejected snapshot {number} of {source}, so it {}: {reason}", effect(state)),
-        "correct that at the source or here: until then, only denials and removals from tokens_file and client_ca take effect".into(),
+        "correct that at the source or here: until then, only removals from tokens_file and client_ca take effect".into(),
     ))
 }
 

@@ -2,10 +2,9 @@
 //!
 //! A *snapshot* is one version of that config. Its *lineage* is its history, like that of a git commit: one lineage
 //! *covers* another if it equals it or descends from it. Each follower sends a *report* with the lineage of its last
-//! snapshot. *Denials* are the entries of a deny list, the identities that a proxy rejects. [`crate::peers::snapshots`]
-//! has the state.
+//! snapshot. [`crate::peers::snapshots`] has the state.
 //!
-//! A source publishes a new snapshot whenever its files or its deny list change. But a source that was restored from a
+//! A source publishes a new snapshot whenever its files change. But a source that was restored from a
 //! backup has old files, which could bring back access that was removed. It therefore waits for the reports of its
 //! followers when it starts. If a follower is *ahead*, that is, has changes that the source lacks, the source is
 //! *closed*: it publishes nothing and admits no clients until the operator runs `mesh config recover`.
@@ -16,7 +15,6 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use mesh_config::DenyList;
 use mesh_config::api::admin_api::{Follower, FollowerState};
 use mesh_config::snapshot::{SavedSnapshot, SharedFiles};
 use mesh_proto::name::NodeName;
@@ -24,17 +22,15 @@ use mesh_proto::wire::MEMBERS_MAX;
 
 use super::{LOG_TARGET, Reports, Snapshots, State};
 use crate::context::lifecycle::Closure;
-use crate::peers::adopter::from_follower;
 use crate::peers::history::PastPeer;
 
 pub(super) const NO_SOURCE: &str =
     "this proxy is no source: run the command at the one with proxy.serve_config";
 
-/// What a source offers its followers to fetch: the files and the deny list that it currently uses.
+/// What a source offers its followers to fetch: the files that it currently uses.
 pub(super) struct Offer {
     pub(super) files: Arc<SharedFiles>,
-    pub(super) deny: Arc<DenyList>,
-    /// Identifies the files together with the deny list.
+    /// Identifies the files.
     digest: String,
     /// The published snapshot as JSON, once a follower has requested it: without private keys at index 0, and with them
     /// at index 1.
@@ -48,8 +44,8 @@ impl fmt::Debug for Offer {
 }
 
 impl Snapshots {
-    /// Updates the state of a source whose shared `files` are in force, and publishes a snapshot if they or the deny
-    /// list have changed. Returns why the source is closed, if it is.
+    /// Updates the state of a source whose shared `files` are in force, and publishes a snapshot if they have
+    /// changed. Returns why the source is closed, if it is.
     pub(super) fn refresh_source(
         &self,
         state: &mut State,
@@ -60,30 +56,16 @@ impl Snapshots {
             self.become_source(state);
         }
 
-        // A source inherits denials from its former source, and from followers in `keep`. `saved.deny` preserves them
-        // until the own deny list has stored them in its file. Without an offer, this is the first call as a source, so
-        // they must still be added to that list.
-        if state.offer.is_none() {
-            self.merge_denials(&state.saved);
-            self.end_following(state);
-        }
-        let denials = &self.settings.denials;
-        if !state.saved.deny.is_empty()
-            && denials.are_stored(&state.saved.deny_list(&self.settings.cluster))
-        {
-            state.saved.deny.clear();
-        }
+        state.end_following();
 
         // Reuse the offer, with its digest and its encodings, if nothing has changed.
-        let deny = self.settings.config().deny.clone();
         let unchanged = state
             .offer
             .take()
-            .filter(|offer| Arc::ptr_eq(&offer.files, files) && Arc::ptr_eq(&offer.deny, &deny));
+            .filter(|offer| Arc::ptr_eq(&offer.files, files));
         let mut offer = unchanged.unwrap_or_else(|| Offer {
-            digest: files.digest_with(&deny),
+            digest: files.digest_with_directory(),
             files: files.clone(),
-            deny,
             encoded: Default::default(),
         });
 
@@ -92,7 +74,8 @@ impl Snapshots {
         self.record_followers(saved, &reports, &offer.digest);
         // A starting source waits until each follower has sent its report, and the follower's denials are enforced
         // here. If it has lost its list of followers, it waits until `proxy.join_deadline` instead.
-        let has_answered = |peer: &NodeName| reports.contains_key(peer) && self.has_adopted(peer);
+        let has_answered =
+            |peer: &NodeName| reports.contains_key(peer) && self.links.has_merged_denials(peer);
         state.is_starting = state.is_starting
             && (state.lacks_followers || !saved.followers.iter().all(has_answered));
         let closure = match saved.ahead.is_empty() {
@@ -144,23 +127,7 @@ impl Snapshots {
         peers
     }
 
-    /// Whether this source enforces all denials that the follower `peer` has and the source's own list lacks. The task
-    /// in `peers/adopter.rs` *adopts* them. It never adopts the denial of a proxy, so those do not count.
-    fn has_adopted(&self, peer: &NodeName) -> bool {
-        let Some(link) = self.links.best(peer) else {
-            return false;
-        };
-        let Some(list) = link.deny_list().complete() else {
-            return false;
-        };
-        let additional = from_follower(&self.settings.config(), &link, &list).list;
-        let adopted = self.settings.adoption.denials.now();
-        let mut entries = additional.entries.iter();
-        entries.all(|entry| entry.names_proxy() || adopted.merged().includes(entry))
-    }
-
-    /// Makes this proxy the source of the saved snapshot. A former follower continues the lineage of its copy, and
-    /// keeps the denials of its former source.
+    /// Makes this proxy the source of the saved snapshot. A former follower continues the lineage of its copy.
     fn become_source(&self, state: &mut State) {
         let former = std::mem::take(&mut state.saved);
         state.run = None;
@@ -174,16 +141,8 @@ impl Snapshots {
         };
     }
 
-    /// Adds the denials of `saved` to this proxy's own deny list.
-    fn merge_denials(&self, saved: &SavedSnapshot) {
-        let list = &saved.deny_list(&self.settings.cluster);
-        self.settings
-            .denials
-            .merge(list, |deny| self.settings.set_deny_list(&deny));
-    }
-
     /// Updates from the peers' `reports` which of them follow this source, and which of those are ahead. `own_digest`
-    /// identifies the files and the deny list in force here.
+    /// identifies the files in force here.
     fn record_followers(&self, saved: &mut SavedSnapshot, reports: &Reports, own_digest: &str) {
         for (peer, report) in reports {
             let follows = report.source.as_ref() == Some(&self.settings.name);
@@ -215,12 +174,11 @@ impl Snapshots {
     }
 
     /// Executes `mesh config recover --keep`, with which the operator decides that the source's files win over those of
-    /// the connected followers that are ahead. Only the denials of these followers are kept.
+    /// the connected followers that are ahead.
     ///
     /// Fails unless `digest` is that of the source's current files. `who` names the caller for the audit log.
     ///
-    /// A follower that is ahead and not connected closes this source again when it returns, because its denials are
-    /// unknown.
+    /// A follower that is ahead and not connected closes this source again when it returns.
     pub(crate) fn keep(&self, digest: &str, who: &str) -> Result<(), String> {
         let mut state = self.state.lock();
         self.refresh_locked(&mut state);
@@ -231,20 +189,12 @@ impl Snapshots {
 
         for (peer, lineage) in std::mem::take(&mut state.saved.ahead) {
             tracing::info!(target: "audit", %who, action = "keep-shared-config", %peer, number = lineage.number(), "the files of this source replace the copy of a follower");
-            if let Some(denials) = self
-                .links
-                .best(&peer)
-                .and_then(|link| link.deny_list().complete())
-            {
-                let mut all = state.saved.deny_list(&self.settings.cluster);
-                all.entries.extend(denials.entries.iter().cloned());
-                state.saved.deny = all.to_text();
+            if self.links.best(&peer).is_some() {
                 state.saved.lineage.merge(&lineage);
             }
             // Makes the refresh below publish a snapshot, which descends from the merged lineages.
             state.saved.digest.clear();
         }
-        self.merge_denials(&state.saved);
         self.changes.notify();
         self.refresh_locked(&mut state);
         Ok(())

@@ -91,16 +91,21 @@ impl Snapshots {
             .offer
             .as_mut()
             .filter(|_| self.lifecycle.closure().is_none())?;
+        // A source does not save its files, so they come from the offer.
+        let snapshot = |deny| SavedSnapshot {
+            version: env!("CARGO_PKG_VERSION").into(),
+            deny,
+            copy: Some(offer.files.clone()),
+            followers: Vec::new(),
+            ..state.saved.clone()
+        };
+        // A follower of version 0.6.0 replaces its denials with those of the snapshot.
+        if self.links.best(peer)?.denials.takes_only_lines() {
+            return encode(snapshot(config.deny.to_text()));
+        }
         let encoded = &mut offer.encoded[usize::from(has_keys)];
         if encoded.is_none() {
-            // A source saves neither its files nor its whole deny list, so both come from the offer.
-            *encoded = encode(SavedSnapshot {
-                version: env!("CARGO_PKG_VERSION").into(),
-                deny: offer.deny.to_text(),
-                copy: Some(offer.files.clone()),
-                followers: Vec::new(),
-                ..state.saved.clone()
-            });
+            *encoded = encode(snapshot(String::new()));
         }
         encoded.clone()
     }

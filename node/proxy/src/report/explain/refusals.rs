@@ -47,19 +47,14 @@ impl ProxyReporter {
     }
 
     fn explain_denials(&self, steps: &mut Steps, principal: &Principal, identity: &Identity) {
-        let (config, adopted) = (self.settings.config(), self.settings.adoption.denials.now());
-        let own = &config.deny.entries;
-        let entries = own.union(&adopted.merged().entries);
-        let found =
-            entries.filter_map(|entry| describe(entry, principal, identity).map(|it| (entry, it)));
-        let found: Vec<_> = found.collect();
+        let config = self.settings.config();
+        let entries = config.deny.all().into_iter();
         // The latest time comes first, because it covers the earlier ones.
-        for (entry, (text, remedy)) in found.into_iter().rev().take(LISTED_MAX) {
-            let found = if own.contains(entry) {
-                format!("the deny list has the entry `{text}`")
-            } else {
-                format!("this proxy has adopted the entry `{text}` from the deny list of a peer")
-            };
+        let found = entries
+            .rev()
+            .filter_map(|entry| describe(entry, principal, identity));
+        for (text, remedy) in found.take(LISTED_MAX) {
+            let found = format!("the deny list has the entry `{text}`");
             steps.add("deny", StepState::Warning, found, Some(remedy.to_owned()));
         }
     }
@@ -74,7 +69,7 @@ fn describe(
     match entry {
         DenyEntry::Identity(who) if who == identity => Some((
             principal.to_string(),
-            "every certificate of this name is refused: use another name, or remove the entry",
+            "every certificate of this name is refused: use another name, or lift the entry with `mesh certs deny --remove`",
         )),
         DenyEntry::IssuedBefore(who, time) if who == identity => Some((
             format!("{principal} issued-before {}", format_utc(*time)),

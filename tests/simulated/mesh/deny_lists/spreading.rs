@@ -1,25 +1,25 @@
-//! `proxy.adopt_denials`.
+//! The denial of a user or an agent reaches every proxy, and stays.
 
-use std::sync::Arc;
+use std::fs;
+use std::path::PathBuf;
 
 use anyhow::{Context as _, bail, ensure};
-use certs::Inspection;
 use mesh_harness::Result;
 use mesh_harness::sim::{HostId, NodeId, World, run};
 use node::config::NodeConfig;
 
-use super::{deny, differing, is_ready, without_entries};
+use super::{deny, differing, is_ready, lift, listed};
 use crate::mesh::support::{SECOND, is_meshed};
 use crate::sim::users::{User, addresses, fleet};
 
-/// Proxies that adopt denials, an agent at all of them, and the host of the user alice.
-struct Adopters {
+/// Proxies, an agent at all of them, and the host of the user alice.
+struct Cluster {
     proxies: Vec<NodeId>,
     host: HostId,
     forward: String,
 }
 
-impl Adopters {
+impl Cluster {
     /// Runs `scenario` with `count` proxies. The first one has no `proxy.peers`.
     fn run(
         name: &str,
@@ -28,9 +28,6 @@ impl Adopters {
     ) -> Result {
         run(name, async |world| {
             let (proxies, _, echo, host) = fleet(world, count).await?;
-            for proxy in &proxies {
-                set_adoption(world, *proxy, true)?;
-            }
             let forward = format!("0:a-1/{}", echo.address);
             scenario(
                 world,
@@ -62,9 +59,15 @@ impl Adopters {
     }
 }
 
-fn set_adoption(world: &mut World, proxy: NodeId, adopts: bool) -> Result {
-    world.settings(proxy).set_adopt_denials(adopts);
-    world.reload(proxy)
+fn state_file(world: &mut World, proxy: NodeId, name: &str) -> Result<PathBuf> {
+    let NodeConfig::Proxy(config) = world.config(proxy) else {
+        bail!("not a proxy")
+    };
+    Ok(config
+        .state_dir
+        .as_ref()
+        .context("no state_dir")?
+        .join(name))
 }
 
 /// Only the proxy to which alice presents her certificate can apply this entry.
@@ -74,11 +77,10 @@ const ALICE: &str = "user:alice issued-before 2999-01-01T00:00:00Z";
 fn a_proxy_that_missed_an_entry_never_admits_the_user() -> Result {
     let name = "a_proxy_that_missed_an_entry_never_admits_the_user";
     for (stale, current) in [(0, 1), (1, 0)] {
-        Adopters::run(name, 2, async |world, fleet| {
+        Cluster::run(name, 2, async |world, fleet| {
             let [stale_proxy, current] = [stale, current].map(|index| fleet.proxies[index]);
             ensure!(fleet.admits(world, stale).await?);
             world.stop(stale_proxy).await?;
-            // The entry of alice is in the last of several parts.
             for number in 0..3000 {
                 world
                     .settings(current)
@@ -99,7 +101,7 @@ fn a_proxy_that_missed_an_entry_never_admits_the_user() -> Result {
             user.stop().await;
             assert_eq!(differing(world, stale_proxy)?, "");
 
-            // The entry outlasts its peer, but not a restart. A proxy without peers starts nevertheless.
+            // The entry outlasts its peer, and a restart. A proxy without peers starts nevertheless.
             world.kill(current);
             world.run_for(600 * SECOND).await;
             ensure!(!fleet.admits(world, stale).await?);
@@ -109,7 +111,7 @@ fn a_proxy_that_missed_an_entry_never_admits_the_user() -> Result {
                 .within(11 * SECOND, "readiness", |w| is_ready(w, stale_proxy))
                 .await?;
             world.run_for(60 * SECOND).await;
-            ensure!(fleet.admits(world, stale).await?);
+            ensure!(!fleet.admits(world, stale).await?);
             Ok(())
         })?;
     }
@@ -120,7 +122,7 @@ fn a_proxy_that_missed_an_entry_never_admits_the_user() -> Result {
 #[test]
 fn a_first_proxy_without_peers_is_dialled_before_its_deadline() -> Result {
     let name = "a_first_proxy_without_peers_is_dialled_before_its_deadline";
-    Adopters::run(name, 3, async |world, fleet| {
+    Cluster::run(name, 3, async |world, fleet| {
         let first = fleet.proxies[0];
         deny(world, fleet.proxies[2], &[ALICE])?;
         for down in [0, 3, 20, 100] {
@@ -140,7 +142,7 @@ fn a_first_proxy_without_peers_is_dialled_before_its_deadline() -> Result {
 #[test]
 fn a_proxy_that_missed_an_entry_never_admits_the_agent() -> Result {
     let name = "a_proxy_that_missed_an_entry_never_admits_the_agent";
-    Adopters::run(name, 2, async |world, fleet| {
+    Cluster::run(name, 2, async |world, fleet| {
         let [current, stale] = [fleet.proxies[0], fleet.proxies[1]];
         world.stop(stale).await?;
         deny(
@@ -169,16 +171,9 @@ fn a_proxy_that_missed_an_entry_never_admits_the_agent() -> Result {
 #[test]
 fn a_restored_proxy_with_an_old_epoch_admits_no_user_meanwhile() -> Result {
     let name = "a_restored_proxy_with_an_old_epoch_admits_no_user_meanwhile";
-    Adopters::run(name, 2, async |world, fleet| {
+    Cluster::run(name, 2, async |world, fleet| {
         let [current, stale] = [fleet.proxies[0], fleet.proxies[1]];
-        let NodeConfig::Proxy(config) = world.config(stale) else {
-            bail!("not a proxy")
-        };
-        let epoch = config
-            .state_dir
-            .clone()
-            .context("no state_dir")?
-            .join("epoch");
+        let epoch = state_file(world, stale, "epoch")?;
         let backup = std::fs::read(&epoch)?;
         for _ in 0..2 {
             world.stop(stale).await?;
@@ -204,11 +199,9 @@ fn a_restored_proxy_with_an_old_epoch_admits_no_user_meanwhile() -> Result {
 }
 
 #[test]
-fn adopted_entries_follow_their_peer_and_are_not_passed_on() -> Result {
-    let name = "adopted_entries_follow_their_peer_and_are_not_passed_on";
-    Adopters::run(name, 3, async |world, fleet| {
+fn only_a_lifting_ends_a_denial() -> Result {
+    Cluster::run("only_a_lifting_ends_a_denial", 3, async |world, fleet| {
         let proxies = &fleet.proxies;
-        world.until("a mesh", |w| is_meshed(w, proxies)).await?;
         let user = fleet.user(world, 1)?;
         user.echoes(b"hello").await?;
         let without_entry = world.settings(proxies[0]).clone();
@@ -217,79 +210,117 @@ fn adopted_entries_follow_their_peer_and_are_not_passed_on() -> Result {
         ensure!(user.proxy().is_empty(), "the connection is still open");
         user.stop().await;
 
-        // A reload keeps the entries, unless it turns the key off.
-        for adopts in [true, false, true] {
-            set_adoption(world, proxies[1], adopts)?;
-            world.run_for(SECOND).await;
-            assert_eq!(fleet.admits(world, 1).await?, !adopts);
-        }
-        // The file of this proxy still lacks the entry.
-        world.run_for(60 * SECOND).await;
-        assert_eq!(differing(world, proxies[1])?, "proxy-1");
-
-        // If the other two had passed the entry on, they would now keep it for each other.
         *world.settings(proxies[0]) = without_entry;
-        deny(world, proxies[0], &["user:bob"])?;
-        world.run_for(SECOND).await;
+        world.reload(proxies[0])?;
+        world.run_for(90 * SECOND).await;
         for index in 0..3 {
-            ensure!(fleet.admits(world, index).await?, "proxy {index}");
+            ensure!(!fleet.admits(world, index).await?, "proxy {index}");
+            assert_eq!(differing(world, proxies[index])?, "");
+        }
+
+        // Neither the saved list nor the stale line of a stopped proxy undoes the lifting for the others.
+        deny(world, proxies[2], &[ALICE])?;
+        world.stop(proxies[2]).await?;
+        lift(world, proxies[1], ALICE).await?;
+        world.restart(proxies[2]).await?;
+        world.run_for(60 * SECOND).await;
+        for index in 0..3 {
+            assert_eq!(fleet.admits(world, index).await?, index != 2);
+        }
+        ensure!(differing(world, proxies[2])?.contains("apply only at this proxy"));
+        Ok(())
+    })
+}
+
+#[test]
+fn a_denial_outlives_the_replacement_of_all_proxies() -> Result {
+    let name = "a_denial_outlives_the_replacement_of_all_proxies";
+    run(name, async |world| {
+        let old = world.start_proxies(2).await?;
+        let entries = ["user:alice".to_owned()];
+        let reporter = world.proxy(old[0])?.reporter();
+        reporter.deny(&entries, Vec::new(), "test").await?;
+        drop(reporter);
+        let mut new = Vec::new();
+        for proxy in old {
+            let added = world.start_proxies(1).await?[0];
+            world.until("readiness", |w| is_ready(w, added)).await?;
+            world.stop(proxy).await?;
+            new.push(added);
+        }
+        for proxy in new {
+            assert_eq!(
+                listed(world, proxy),
+                ["spiffe://sim.example.com/user/alice"]
+            );
         }
         Ok(())
     })
 }
 
 #[test]
-fn entries_that_match_a_proxy_are_not_adopted() -> Result {
-    run(
-        "entries_that_match_a_proxy_are_not_adopted",
-        async |world| {
-            let proxies = world
-                .start_proxies_with(3, &mut |_, plan| {
-                    plan.settings.set_adopt_denials(true);
-                    Ok(())
-                })
-                .await?;
-            world.until("a mesh", |w| is_meshed(w, &proxies)).await?;
-            let credentials = world.config(proxies[2]).common().credentials.clone();
-            let serial = format!(
-                "serial {}",
-                Inspection::from_der(&credentials.chain()[0])?.serial
-            );
-            let by_time = "proxy:proxy-3 issued-before 2999-01-01T00:00:00Z";
-            deny(world, proxies[0], &["proxy:proxy-3", by_time, &serial])?;
-            world.run_for(120 * SECOND).await;
-            let peers = world.proxy(proxies[1])?.reports().peers();
-            assert_eq!(peers.len(), 2);
-            for peer in peers {
-                let age = peer
-                    .connection
-                    .map_or(0.0, |connection| connection.age_seconds);
-                ensure!(age > 100.0, "{}: {age}", peer.name);
-            }
-            Ok(())
-        },
-    )
+fn a_proxy_with_a_damaged_list_admits_no_one_until_a_peer_has_sent_its_own() -> Result {
+    let name = "a_proxy_with_a_damaged_list_admits_no_one_until_a_peer_has_sent_its_own";
+    Cluster::run(name, 2, async |world, fleet| {
+        let proxies = &fleet.proxies;
+        deny(world, proxies[1], &[ALICE])?;
+        world.run_for(5 * SECOND).await;
+        world.stop(proxies[0]).await?;
+        world.stop(proxies[1]).await?;
+        let file = state_file(world, proxies[0], "denials.json")?;
+        let damaged = fs::read_to_string(&file)?.replace("alice", "alicf");
+        fs::write(&file, &damaged)?;
+        world.restart(proxies[0]).await?;
+        world.run_for(60 * SECOND).await;
+        ensure!(!is_ready(world, proxies[0]) && !fleet.admits(world, 0).await?);
+        assert_eq!(fs::read_to_string(&file)?, damaged);
+
+        world.restart(proxies[1]).await?;
+        world
+            .until("readiness", |w| is_ready(w, proxies[0]))
+            .await?;
+        world.run_for(60 * SECOND).await;
+        ensure!(world.agent_connections(proxies[0]) == 1 && !fleet.admits(world, 0).await?);
+        ensure!(fs::read_to_string(&file)?.contains("alice"));
+        assert_eq!(fs::read_to_string(file.with_extension("damaged"))?, damaged);
+        Ok(())
+    })
 }
 
 #[test]
-fn a_peer_that_sends_no_entries_does_not_delay_readiness() -> Result {
-    let name = "a_peer_that_sends_no_entries_does_not_delay_readiness";
-    run(name, async |world| {
-        let proxies = world
-            .start_proxies_with(2, &mut |index, plan| {
-                if index == 0 {
-                    plan.settings.deny(ALICE)?;
-                    plan.hooks.on_frame = Some(Arc::new(without_entries));
-                } else {
-                    plan.settings.set_adopt_denials(true);
-                }
-                Ok(())
-            })
-            .await?;
-        world
-            .within(5 * SECOND, "readiness", |w| is_ready(w, proxies[1]))
-            .await?;
-        assert_eq!(differing(world, proxies[1])?, "proxy-1");
+fn a_proxy_dials_no_denied_agent_through_a_peer_that_holds_it() -> Result {
+    let name = "a_proxy_dials_no_denied_agent_through_a_peer_that_holds_it";
+    Cluster::run(name, 2, async |world, fleet| {
+        // After its lifting, a line applies only where it is.
+        lift(world, fleet.proxies[0], "agent:a-1").await?;
+        deny(world, fleet.proxies[0], &["agent:a-1"])?;
+        world.run_for(5 * SECOND).await;
+        ensure!(fleet.admits(world, 1).await?);
+        ensure!(!fleet.admits(world, 0).await?);
+        Ok(())
+    })
+}
+
+#[test]
+fn a_long_list_costs_an_idle_cluster_nothing() -> Result {
+    let name = "a_long_list_costs_an_idle_cluster_nothing";
+    Cluster::run(name, 3, async |world, fleet| {
+        let proxies = &fleet.proxies;
+        let traffic = async |world: &World| {
+            world.run_for(60 * SECOND).await;
+            let before = world.net().udp_bytes(proxies[0]);
+            world.run_for(600 * SECOND).await;
+            world.net().udp_bytes(proxies[0]) - before
+        };
+        let without = traffic(world).await;
+        let entries: Vec<_> = (0..10_000)
+            .map(|number| format!("user:u{number}"))
+            .collect();
+        let reporter = world.proxy(proxies[0])?.reporter();
+        reporter.deny(&entries, Vec::new(), "test").await?;
+        let with = traffic(world).await;
+        assert_eq!(listed(world, proxies[2]).len(), 10_000);
+        ensure!(with < without + without / 20, "{with} and {without} bytes");
         Ok(())
     })
 }
