@@ -18,8 +18,8 @@ imagePullSecrets: []
 # For all objects and pods. A change restarts the pods.
 commonLabels: {}
 
-# The deny list of the proxies and the signer, as in ["user:alice"]. A change restarts no pod.
-# `mesh certs deny` cannot write this list.
+# Entries for the cluster's deny list, as in ["user:alice"]. A change restarts no pod. Removing an entry here does not
+# lift it: also run `mesh certs deny --remove`. Revoke a proxy with `mesh certs deny`, which signs the entry.
 deny: []
 
 proxy:
@@ -36,8 +36,6 @@ proxy:
   eabSecret: ""
   # Accepts kubectl on port 8443, for agents of other releases. agent.access implies it.
   kubectlIngress: false
-  # Also enforces the deny lists of peers, such as the proxies of other releases. That gives a stolen proxy more power.
-  adoptDenials: false
   # Files that `config` can name, as in { error.html: TEXT } for error_page = "error.html". A change restarts no pod.
   # They go into a ConfigMap, so put keys and passwords into a Secret of `extraVolumes` instead.
   files: {}
@@ -78,7 +76,8 @@ proxy:
     externalIPs: []
     loadBalancerIP: ""
     loadBalancerClass: ""
-  # Each proxy's volume, for tunnels and renewed certificates. Kubernetes permits no change after the installation.
+  # Each proxy's volume, for tunnels, renewed certificates and the deny list.
+  # Kubernetes permits no change after the installation.
   storage:
     size: 100Mi
     className: ""
@@ -107,7 +106,7 @@ proxy:
 
 agent:
   enabled: true
-  # Has the file agent.join, of `mesh certs bundle agent`. The agent adds its renewed certificate.
+  # Has the file agent.join, of `mesh certs bundle agent`. The agent adds its renewed certificate and the deny list.
   secret: mesh-agent
   # Set this if agent.join is a file of `mesh certs bundle enrol`. Several replicas need one.
   enrol: false

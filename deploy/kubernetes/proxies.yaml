@@ -15,7 +15,7 @@ data:
 
     [proxy]
     peers = ["proxies:7443"]            # the headless Service: every proxy
-    state_dir = "/var/lib/mesh"         # tunnels and renewed certificates
+    state_dir = "/var/lib/mesh"         # tunnels, renewed certificates and the deny list
 
     [[ingress]]
     kind = "http"

@@ -443,13 +443,13 @@ groups:
           summary: >-
             {{ $node := $labels.instance }}{{ range printf "{__name__=~'mesh_node_info|mesh:node_down', job=%q, instance=%q}"
             $labels.job $node | query }}{{ $node = printf "%s (%s)" .Labels.name $labels.instance }}{{ end -}}
-            {{ $node }} cannot read its list of denied identities.
+            {{ $node }} cannot read its file of denied identities.
           description: The previous list stays in force. Identities that were added since may not be denied.
           remedy: Find the reason with `mesh status`, and correct the file; docs/ALERTS.md#meshdenylistrejected
           runbook_url: https://git.example.com/mesh/blob/main/docs/ALERTS.md#meshdenylistrejected
 
       - alert: MeshDenyListsDiffer
-        # The problem itself begins after a minute, or at once at a proxy that starts without some entries.
+        # For a peer with another list, the problem itself begins after a minute.
         expr: mesh_problems{kind="deny_lists_differ"} > 0
         for: 2m
         labels:
@@ -458,9 +458,9 @@ groups:
           summary: >-
             {{ $node := $labels.instance }}{{ range printf "{__name__=~'mesh_node_info|mesh:node_down', job=%q, instance=%q}"
             $labels.job $node | query }}{{ $node = printf "%s (%s)" .Labels.name $labels.instance }}{{ end -}}
-            {{ $node }} has another deny list than some of its peers.
+            {{ $node }} has denials that do not apply at all proxies.
           description: A proxy that lacks an entry admits that certificate to the whole cluster.
-          remedy: Find the peers with `mesh status`, and give all proxies the same entries; docs/ALERTS.md#meshdenylistsdiffer
+          remedy: Find the reason and the remedy with `mesh status`; docs/ALERTS.md#meshdenylistsdiffer
           runbook_url: https://git.example.com/mesh/blob/main/docs/ALERTS.md#meshdenylistsdiffer
 
       - alert: MeshAccessDiffers
@@ -512,9 +512,9 @@ groups:
           summary: >-
             {{ $node := $labels.instance }}{{ range printf "{__name__=~'mesh_node_info|mesh:node_down', job=%q, instance=%q}"
             $labels.job $node | query }}{{ $node = printf "%s (%s)" .Labels.name $labels.instance }}{{ end -}}
-            {{ $node }} cannot save new entries of its deny list.
-          description: The entries apply, but a restart would lose them.
-          remedy: Find the reason with `mesh status`, and repair the disk or the file; docs/ALERTS.md#meshdenialsunsaved
+            {{ $node }} cannot save or read its copy of the deny list.
+          description: After a restart, it lacks the entries until another node sends them. A proxy with a damaged copy stays unready.
+          remedy: Find the reason with `mesh status`, and repair the disk or the state directory; docs/ALERTS.md#meshdenialsunsaved
           runbook_url: https://git.example.com/mesh/blob/main/docs/ALERTS.md#meshdenialsunsaved
 
       - alert: MeshSignerMissing

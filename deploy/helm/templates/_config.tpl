@@ -11,6 +11,7 @@ deny = "denied.txt"
 [proxy]
 peers = ["proxies:7443"]
 state_dir = "/var/lib/mesh"
+{{- /* Only pods of 0.6.0 need these keys. They read this file until an upgrade has replaced them. */}}
 {{- range $name := list "readNeedsGrant" "adoptDenials" }}
 {{- if get $.Values.proxy $name }}
 {{ snakecase $name }} = true
@@ -103,9 +104,12 @@ groups = [{{ toJson . }}]
 {{- define "mesh.signer.toml" -}}
 join = "/etc/mesh/certs/signer.join"
 include = "extra.toml"
+{{- /* The proxies of this release would send their entries to the signer. */}}
+{{- if not .Values.proxy.enabled }}
 
 [tls]
 deny = "denied.txt"
+{{- end }}
 
 [kubernetes]
 secret = {{ toJson .Values.signer.secret }}

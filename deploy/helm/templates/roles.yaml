@@ -27,7 +27,7 @@ metadata: {{- toYaml $metadata | nindent 2 }}
 {{- if and $own.enabled (not $own.enrol) }}
 {{- $namespace := $own.namespace | default $.Release.Namespace }}
 {{- include "mesh.role" (dict "root" $ "purpose" "secret" "component" $component "namespace" $namespace "scope" $namespace) }}
-# The pod saves its renewed certificate.
+# The pod saves its renewed certificate and the deny list.
 rules:
   - { apiGroups: [""], resources: [secrets], verbs: [get, patch], resourceNames: [{{ quote $own.secret }}] }
 {{- end }}

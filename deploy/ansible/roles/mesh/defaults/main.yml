@@ -12,7 +12,7 @@ mesh_package: ""
 mesh_config: {}
 mesh_host_config: {}
 
-# Further entries for the deny lists, such as user:bob.
+# Further entries for the deny list, such as user:bob.
 mesh_denied: []
 
 # The TCP ports of a balancer, each with the port of the ingress at the proxies, as in {80: 8080}.

@@ -1,4 +1,5 @@
-# `mesh certs deny` writes to the same file, so these tasks only append.
+# A proxy adds the lines of its file to the cluster's list. These tasks only append, because the file may have entries that
+# version 0.6.0 has written, and that no list has yet.
 - name: Create the state directory
   ansible.builtin.file:
     path: "{{ mesh_state_dir }}"
@@ -28,16 +29,6 @@
   register: mesh_own_list
   when: mesh_deny_stat.stat.exists
 
-# A new proxy would otherwise admit those whom only `mesh certs deny` has revoked. It fails if it cannot reach one.
-- name: Read the deny lists of the other proxies, for a new one
-  ansible.builtin.command:
-    argv: [sh, -c, 'if [ -e "$0" ]; then runuser -u mesh -- cat "$0"; fi', "/var/lib/mesh/{{ item | regex_replace('[.].*', '') }}/denied.txt"]
-  delegate_to: "{{ item }}"
-  loop: "{{ mesh_proxy_hosts if mesh_role == 'proxy' and not mesh_deny_stat.stat.exists else [] }}"
-  register: mesh_other_lists
-  changed_when: false
-  check_mode: false
-
 # As the node's user, so that a link in the node's directory cannot lead root to another file.
 - name: Add the missing entries
   ansible.builtin.command:
@@ -45,8 +36,7 @@
     # The file may lack its last line break.
     stdin: "{{ ([''] + mesh_missing_entries) | join('\n') }}"
   vars:
-    mesh_copied: "{{ mesh_other_lists.results | default([]) | map(attribute='stdout_lines') | flatten | map('trim') | select | list }}"
     mesh_present: "{{ (mesh_own_list.content | default('') | b64decode).splitlines() | map('trim') | list }}"
-    mesh_missing_entries: "{{ (mesh_own_revoked + mesh_copied) | difference(mesh_present) | unique | sort }}"
+    mesh_missing_entries: "{{ mesh_own_revoked | difference(mesh_present) | unique | sort }}"
   changed_when: true
   when: not mesh_deny_stat.stat.exists or mesh_missing_entries | length > 0

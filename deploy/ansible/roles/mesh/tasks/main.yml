@@ -63,3 +63,11 @@
 - name: Set up Prometheus
   ansible.builtin.include_tasks: monitor.yml
   when: "'mesh_monitors' in group_names"
+
+# Last, because it needs a running proxy. Until then, the lines apply at the hosts of this run.
+- name: Revoke proxies in the whole cluster
+  ansible.builtin.include_tasks: sign.yml
+  when:
+    - inventory_hostname in (mesh_proxy_hosts | select('in', ansible_play_hosts) | list)[:1]
+    - mesh_revoked | select('match', 'proxy:') | list | length > 0
+    - not ansible_check_mode

@@ -26,7 +26,7 @@ mesh_revoked: >-
   {{ mesh_removed_proxy_hosts | map('regex_replace', '^([^.]*).*$', 'proxy:\1') | list
    + mesh_removed_agent_hosts | map('regex_replace', '^([^.]*).*$', 'agent:\1') | list
    + mesh_denied }}
-# Agents must refuse revoked proxies. They need not learn the names of other agents and of users.
+# An agent that reaches only a revoked proxy learns of it in no other way. It need not learn the names of other agents and users.
 mesh_own_revoked: "{{ mesh_revoked if mesh_role == 'proxy' else mesh_revoked | select('match', 'proxy:') | list }}"
 
 # The keys that follow from the inventory. mesh_config overrides them.
