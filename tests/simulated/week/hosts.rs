@@ -282,7 +282,7 @@ impl Driver for Hosts<'_> {
             }
         };
         // The answer would wait for the reload, which happens only in `wait`.
-        match timeout(PATIENCE, self.reporter(proxy)?.deny(&entry, "the operator")).await {
+        match timeout(PATIENCE, self.reporter(proxy)?.deny(&[entry], Vec::new(), "the operator")).await {
             Ok(Err(error)) if !self.hosts[proxy].is_full => Err(error.into()),
             Ok(_) | Err(_) => Ok(()),
         }

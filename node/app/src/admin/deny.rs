@@ -121,12 +121,8 @@ async fn apply(
     let who = caller.to_string();
     let added = match node {
         Node::Proxy(proxy) => proxy.deny(entries, signed, &who).await,
-        Node::Agent(agent) => {
-            agent
-                .denials()
-                .add(entries, signed, &who, &who, rand::random())
-                .await
-        }
+        // An agent takes only signed records, which have their own origins and nonces.
+        Node::Agent(agent) => agent.denials().add(entries, signed, &who, "", 0).await,
     };
     added.map_err(|error| ErrorResponse(error.status(), error.to_string()))?;
     Ok(StatusCode::NO_CONTENT)

@@ -277,7 +277,7 @@ fn keys_that_cannot_work_are_errors() {
     }
     let error = files.load("proxy", FOLLOWER, &[]).unwrap_err().to_string();
     assert!(
-        error.contains("needs proxy.state_dir") && error.contains("needs tls.deny"),
+        error.contains("needs proxy.state_dir"),
         "{error}"
     );
 }

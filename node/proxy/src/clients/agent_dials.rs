@@ -52,7 +52,7 @@ pub(crate) async fn serve(
                 .await;
         }
         (_, Open::Control(open)) if open.is_for_denials() => {
-            let scope = router.settings.denial_scope(&agent);
+            let scope = router.denial_scope(&agent);
             inbound.exchange_denials(scope).await;
         }
         (Some(_), _) => {

@@ -66,6 +66,7 @@ impl PeerDenials {
 }
 
 /// What the hello of a peer reports of its deny list and its access rules.
+#[derive(Clone, Copy)]
 pub(crate) struct AnnouncedLists {
     pub(crate) denial_status: Option<DenialStatus>,
     /// The lines of a deny list follow the hello.
@@ -102,8 +103,6 @@ pub(crate) struct PeerLink {
     /// The peer's report of its last snapshot of the shared config: see `peers/snapshots.rs`. `None` while a report
     /// that the hello has announced has not arrived.
     snapshot_report: Mutex<Option<Arc<SnapshotReport>>>,
-    /// Whether the peer sends and reads an [`AccessSummary`], which earlier versions do not.
-    pub(crate) compares_access: bool,
     /// The peer is too old for the certificates of single sign-on.
     rejects_sso: AtomicBool,
     /// Whether the proxy with the lower name has dialled the connection. Both sides compute the same value, so they
@@ -234,7 +233,6 @@ impl PeerLinks {
             access: Mutex::default(),
             // A peer that will send no report gets an empty one, because `None` means that a report is awaited.
             snapshot_report: Mutex::new((!lists.shares_config).then(Arc::default)),
-            compares_access: lists.compares_access,
             config_digests: Mutex::default(),
             rejects_sso: AtomicBool::new(false),
             name,

@@ -32,6 +32,7 @@ use mesh_link::quic::{RecvStream, SendStream, TunnelRecv, TunnelSend, TunnelStre
 use mesh_proto::actor::Actor;
 use mesh_proto::close::ResetCode;
 use mesh_proto::denials::Scope;
+use mesh_proto::name::AgentName;
 use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
 use mesh_proto::target::IpProtocol;
@@ -66,6 +67,11 @@ pub(crate) struct InboundStream<'a> {
 }
 
 impl Router {
+    /// Returns the records of the deny list that an agent may read and add.
+    pub(crate) fn denial_scope(&self, agent: &AgentName) -> Scope {
+        self.settings.denial_scope(agent)
+    }
+
     /// Reads the request on a stream that `who` has opened. Returns `None` after it has refused or reset the stream.
     /// The requests for a UDP flow and to resume are returned as dials, and [`InboundStream::kind`] distinguishes them.
     pub(crate) async fn accept(
