@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use mesh_link::connect::FrameStream;
 use mesh_link::dial::DialFailure;
-use mesh_link::quic::{RecvStream, SendStream, frames};
+use mesh_link::quic::{RecvStream, SendStream, frames, identity};
 use mesh_proto::name::NodeName;
 use mesh_proto::wire::{Answer, Open, OpenAdmin};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -25,7 +25,17 @@ const ANSWER_DEADLINE: Duration = Duration::from_secs(10);
 pub struct AdminStream {
     send: SendStream,
     recv: RecvStream,
+    certificate: Vec<u8>,
     _in_use: TaskTrackerToken,
+}
+
+impl AdminStream {
+    /// The certificate of the proxy, in DER.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn proxy_certificate(&self) -> &[u8] {
+        &self.certificate
+    }
 }
 
 pub(super) async fn administer(
@@ -50,11 +60,13 @@ pub(super) async fn administer(
         .unwrap_or(Err(DialFailure::Timeout))
         .map_err(|failure| DialError::of(failure, proxy.clone(), ANSWER_DEADLINE))?;
     connection.mark_answered();
+    let certificate = identity::certificate(&connection.quic);
     Ok((
         proxy,
         AdminStream {
             send,
             recv,
+            certificate: certificate.map(|der| der.to_vec()).unwrap_or_default(),
             _in_use,
         },
     ))

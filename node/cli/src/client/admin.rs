@@ -16,7 +16,7 @@ use futures_util::stream;
 use http::{Method, StatusCode, header};
 use http_body_util::Full;
 use mesh_config::api::admin_api::ApiError;
-use mesh_config::{AdminConfig, AdminListen, IngressAuth};
+use mesh_config::{AdminConfig, AdminListen, DenyList, IngressAuth};
 use mesh_io::http::fetch::exchange;
 use mesh_io::live::Live;
 use mesh_io::net::race::{Alternating, Race};
@@ -32,9 +32,7 @@ use tokio::sync::OnceCell;
 pub(crate) use self::person::address_in;
 use self::remote_proxy::RemoteProxy;
 pub use self::selection::AdminArgs;
-pub(crate) use self::selection::{
-    login_of, with_client, with_node_client, with_node_or_login_client,
-};
+pub(crate) use self::selection::{with_client, with_node_client, with_node_or_login_client};
 pub(crate) use self::this_host::default_socket;
 use super::identity::UserIdentity;
 use crate::terminal::error::CliError;
@@ -216,6 +214,8 @@ impl AdminClient {
                 client: OnceCell::new(),
                 failures: Arc::new(Live::new(Vec::new())),
                 name: Live::new(None),
+                certificate: Live::new(Vec::new()),
+                avoided: Live::new(DenyList::default()),
             })),
             tokens: Vec::new(),
             ignores_login: false,
@@ -244,6 +244,19 @@ impl AdminClient {
             Endpoint::Proxy(remote) => Option::clone(&remote.name.now()),
             Endpoint::Tcp(_) | Endpoint::Unix(_) => None,
         }
+    }
+
+    /// Keeps later requests over QUIC from the proxies that `list` covers. Returns `true`, and changes nothing, if it
+    /// covers the proxy of the last request.
+    pub(crate) fn avoid(&self, list: DenyList) -> bool {
+        let Endpoint::Proxy(remote) = &self.endpoint else {
+            return false;
+        };
+        let is_covered = list.denies_certificate(&remote.certificate.now().as_slice().into());
+        if !is_covered {
+            remote.avoided.replace(list);
+        }
+        is_covered
     }
 
     /// Rejects several proxies, because it would depend on chance which one the request changes.

@@ -29,7 +29,7 @@ pub(super) const EXAMPLES: &[(&str, &[&str])] = &[
     ("mesh setup remove", &["mesh setup remove", "mesh setup remove a1"]),
     ("mesh setup proxy", &[
         "mesh setup proxy proxy-2.join --advertise 203.0.113.11 --follow proxy-1 --share-acme-keys",
-        "mesh setup proxy proxy-2.join --advertise 203.0.113.11 --shared shared --deny denied.txt",
+        "mesh setup proxy proxy-2.join --advertise 203.0.113.11 --shared shared",
     ]),
     ("mesh setup source", &["mesh setup source"]),
     ("mesh setup follow", &["mesh setup follow proxy-2", "mesh setup follow proxy-2 --proxy 203.0.113.11"]),
@@ -86,6 +86,9 @@ pub(super) const EXAMPLES: &[(&str, &[&str])] = &[
     ("mesh certs deny", &[
         "mesh certs deny user:alice",
         "mesh certs deny agent:a1 issued-before 2026-12-20T10:00:00Z  # a stolen key",
+        "mesh certs deny proxy:proxy-2  # on the host of ca.key",
+        "mesh certs deny --list",
+        "mesh certs deny --remove user:alice  # on the host of ca.key",
     ]),
     ("mesh certs serve", &["mesh certs serve --dir certs --join signer.join"]),
     ("mesh certs lifetimes", &["mesh certs lifetimes", "mesh certs lifetimes --agent-days 400"]),

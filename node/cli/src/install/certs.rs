@@ -5,6 +5,7 @@ mod bundle;
 pub(crate) mod deny;
 mod groups;
 mod lifetimes;
+pub(super) mod records;
 mod renew;
 mod retry;
 pub(crate) mod serve;
@@ -55,7 +56,7 @@ enum Command {
     Csr(CsrArgs),
     /// Sign a request: writes NAME.pem.
     Sign(SignArgs),
-    /// Revoke an identity or a certificate: adds an entry to tls.deny at every proxy.
+    /// Revoke an identity or a certificate in the whole cluster, list the denials, or lift one.
     #[command(alias = "revoke")]
     Deny(deny::DenyArgs),
     /// Run the signer: an agent on the host of ca.key that renews the certificates of the cluster, and enrols agents.

@@ -71,7 +71,7 @@ enum Verb {
     Follow(sharing::FollowArgs),
     /// Let the agent of this host reach a further target.
     Allow(allow::AllowArgs),
-    /// Let the agent of this host refuse a proxy that you have revoked with `mesh certs deny`.
+    /// Let the agent of this host refuse a proxy, if the denial of `mesh certs deny` cannot reach it.
     Deny(deny::DenyArgs),
     /// Publish an HTTPS site at the proxy of this host, for all visitors, with a password or with single sign-on.
     Site(site::SiteArgs),

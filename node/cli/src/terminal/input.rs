@@ -11,7 +11,10 @@ use super::error::CliError;
 /// Returns the name of the file for messages, and its text.
 pub(crate) fn read_input(path: &Path) -> Result<(&Path, String), CliError> {
     let (name, text) = if path == Path::new("-") {
-        (Path::new("standard input"), read_standard_input())
+        (
+            Path::new("standard input"),
+            read_standard_input(PEM_BYTES_MAX),
+        )
     } else {
         (path, read_text_or_pipe(path, PEM_BYTES_MAX))
     };
@@ -22,11 +25,11 @@ pub(crate) fn read_input(path: &Path) -> Result<(&Path, String), CliError> {
     Ok((name, text))
 }
 
-fn read_standard_input() -> Result<String, Unreadable> {
+pub(crate) fn read_standard_input(bytes_max: u64) -> Result<String, Unreadable> {
     let mut bytes = Vec::new();
-    let read = io::stdin().take(PEM_BYTES_MAX + 1).read_to_end(&mut bytes);
-    if read.map_err(certs::ReadError::Io)? as u64 > PEM_BYTES_MAX {
-        return Err(certs::ReadError::TooLarge(PEM_BYTES_MAX).into());
+    let read = io::stdin().take(bytes_max + 1).read_to_end(&mut bytes);
+    if read.map_err(certs::ReadError::Io)? as u64 > bytes_max {
+        return Err(certs::ReadError::TooLarge(bytes_max).into());
     }
     Ok(certs::decode_text(&bytes)?)
 }

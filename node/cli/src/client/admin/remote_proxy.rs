@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use anyhow::{anyhow, bail};
+use mesh_config::DenyList;
 use mesh_io::live::Live;
 use mesh_proto::name::NodeName;
 use mesh_user::{AdminStream, DialError, Event, StartError, UserClient, UserConfig};
@@ -24,6 +25,10 @@ pub(super) struct RemoteProxy {
     pub(super) failures: Arc<Live<Vec<String>>>,
     /// The proxy of the last request.
     pub(super) name: Live<Option<NodeName>>,
+    /// The certificate of that proxy.
+    pub(super) certificate: Live<Vec<u8>>,
+    /// The proxies that must receive no request. A new connection can lead to another proxy than the first.
+    pub(super) avoided: Live<DenyList>,
 }
 
 impl RemoteProxy {
@@ -41,6 +46,11 @@ impl RemoteProxy {
         let failures = self.failures.now();
         match opened {
             Ok((name, stream)) => {
+                let certificate = stream.proxy_certificate();
+                if self.avoided.now().denies_certificate(&certificate.into()) {
+                    bail!("the address now leads to {name}, which is denied");
+                }
+                self.certificate.replace(certificate.to_vec());
                 self.name.replace(Some(name));
                 Ok(stream)
             }

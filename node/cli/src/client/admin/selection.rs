@@ -1,11 +1,12 @@
 //! Selects the node of a verb from its flags, the environment and the login.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
+use certs::Credentials;
 use clap::Args;
 use mesh_config::input::{Unreadable, read_text_or_pipe};
 use mesh_config::secret::{TOKENS_FILE_BYTES_MAX, TokenFault, presented};
-use mesh_proto::name::Cluster;
 use mesh_user::UserConfig;
 
 use super::{AdminClient, CONNECT_DEADLINE, address, this_host};
@@ -63,12 +64,6 @@ pub(crate) fn with_node_or_login_client<T>(
     run(args.client(default)?, work)
 }
 
-/// Returns the identity that commands use by default, if it belongs to `cluster`.
-pub(crate) fn login_of(cluster: &Cluster) -> Option<UserConfig> {
-    let (_, config) = AdminArgs::default().user(DefaultNode::Login).ok()??;
-    (config.credentials.identity().cluster == *cluster).then_some(config)
-}
-
 fn run<T>(
     client: AdminClient,
     work: impl AsyncFnOnce(&AdminClient) -> Result<T, CliError>,
@@ -104,6 +99,72 @@ impl AdminArgs {
             || self.token_file.is_some()
             || !self.proxy.is_empty()
             || variables.into_iter().any(|name| env(name).is_some())
+    }
+
+    /// Whether a flag or a variable names a listener or an identity.
+    pub(crate) fn names_caller(&self) -> bool {
+        self.names_listener() || self.identity_path().is_some()
+    }
+
+    /// Flags take precedence over variables.
+    fn names_listener(&self) -> bool {
+        let has_quic_flag = !self.proxy.is_empty() || self.identity.is_some();
+        self.admin.is_some()
+            || self.token_file.is_some()
+            || (!has_quic_flag && env("MESH_ADMIN").is_some())
+    }
+
+    fn identity_path(&self) -> Option<PathBuf> {
+        let variable = || env("MESH_IDENTITY").map(PathBuf::from);
+        self.identity.clone().or_else(variable)
+    }
+
+    /// Returns the client of [`with_client`]. The caller closes it.
+    pub(crate) fn cluster_client(&self) -> Result<AdminClient, CliError> {
+        self.client(DefaultNode::Login)
+    }
+
+    /// Like [`Self::cluster_client`], but presents `credentials`. The user's identity only supplies the addresses, so
+    /// it may be expired or denied. Without any, the client uses `other_proxies`, or else the node of this host.
+    pub(crate) fn client_as(
+        &self,
+        credentials: Credentials,
+        other_proxies: Vec<String>,
+    ) -> Result<AdminClient, CliError> {
+        if self.names_listener() {
+            return self.cluster_client();
+        }
+        let cluster = &credentials.identity().cluster;
+        let mut proxies = self.proxy.clone();
+        if proxies.is_empty() {
+            let variable = env("MESH_PROXY").unwrap_or_default();
+            proxies = variable.split(',').map(str::to_owned).collect();
+        }
+        if let Some(path) = self.identity_path() {
+            let read = IdentityFile::new(&path).read_pem();
+            let (file, user) = read.map_err(|why| CliError::Usage(format!("--identity {why}")))?;
+            let other = &user.identity().cluster;
+            if other != cluster {
+                return Err(CliError::Usage(format!(
+                    "--identity belongs to {other}, but the CA to {cluster}: name the CA of that cluster with --dir"
+                )));
+            }
+            if !identity::names_proxies(&proxies) {
+                proxies = file.proxies;
+            }
+        }
+        if !identity::names_proxies(&proxies) {
+            let login = Logins::of_user().of(cluster);
+            let stored = login.and_then(|login| login.read().ok());
+            proxies = stored.map_or(other_proxies, |(file, _)| file.proxies);
+        }
+        if proxies.is_empty() && this_host::has_node()? {
+            return self.client(DefaultNode::ProxyOfThisHost);
+        }
+        let mut config = UserConfig::new(Arc::new(credentials), identity::proxies(&proxies)?);
+        config.wait_max = CONNECT_DEADLINE;
+        config.takes_leaving = true;
+        Ok(AdminClient::over_quic(config))
     }
 
     /// # Errors
@@ -142,10 +203,7 @@ impl AdminArgs {
     /// The identity and the configuration for a connection over QUIC; `None` for an admin listener.
     fn user(&self, default: DefaultNode) -> Result<Option<(UserIdentity, UserConfig)>, CliError> {
         let logins = Logins::of_user();
-        let path = self
-            .identity
-            .clone()
-            .or_else(|| env("MESH_IDENTITY").map(PathBuf::from));
+        let path = self.identity_path();
         let has_listener_flag = self.admin.is_some() || self.token_file.is_some();
         let is_join = |path: &Path| IdentityFile::new(path).is_join();
         // Flags take precedence over variables, MESH_ADMIN over MESH_PROXY, and all over the login.

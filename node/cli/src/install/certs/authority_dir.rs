@@ -49,6 +49,13 @@ pub(super) fn load(named: Option<&Path>) -> Result<FoundAuthority, CliError> {
     })
 }
 
+/// Whether [`load`] finds a key without `--dir`.
+pub(super) fn has_default_key() -> bool {
+    let dirs = [Some(DEFAULT_DIR), has_signer().then_some(SIGNER_DIR)];
+    let mut keys = dirs.into_iter().flatten();
+    keys.any(|dir| std::fs::File::open(Path::new(dir).join(AUTHORITY_KEY_FILE)).is_ok())
+}
+
 /// Like [`load`], and warns if the cluster would reject the certificate. That is no error, because these commands also
 /// issue the first files from a CA that replaces a lost or stolen one.
 pub(super) fn load_to_issue(named: Option<&Path>) -> Result<FoundAuthority, CliError> {

@@ -10,7 +10,7 @@ use mesh_config::DEFAULT_SIGNER;
 use mesh_config::join::JoinFile;
 use mesh_os::shell::Shell;
 
-use super::{LeafArgs, failed, node_name};
+use super::{LeafArgs, failed, node_name, records};
 use crate::client::identity;
 use crate::terminal::error::CliError;
 use crate::terminal::print::remark;
@@ -27,15 +27,15 @@ pub(super) struct BundleArgs {
     /// it. May be repeated; the default port is 7443.
     #[arg(long = "proxy", value_name = "HOST[:PORT]", value_delimiter = ',')]
     proxies: Vec<String>,
-    /// The directory of ca.pem and ca.key; no file is written there. Without a CA in the default, that in /var/lib/mesh-signer is used.
+    /// The directory of ca.pem and ca.key. Without a CA in the default, that in /var/lib/mesh-signer is used.
     /// [default: certs]
     #[arg(long)]
     dir: Option<PathBuf>,
     /// Write this file, which must not exist, instead of standard output.
     #[arg(long, value_name = "FILE")]
     output: Option<PathBuf>,
-    /// For a proxy: a deny list, whose revoked proxies it must not follow. The lists of this host's signer and proxies
-    /// always count.
+    /// For a node: a deny file whose lines about proxies are signed, so that the node never trusts those proxies. The
+    /// denials that this CA has signed before always count.
     #[arg(long, value_name = "FILE")]
     deny: Option<PathBuf>,
     #[command(flatten)]
@@ -63,7 +63,7 @@ pub(super) fn run(args: BundleArgs) -> Result<String, CliError> {
         BundleKind::Enrol => (None, "an agent"),
         BundleKind::User => (Some(Kind::User), "a user"),
     };
-    if args.deny.is_some() && kind != Some(Kind::Proxy) {
+    if args.deny.is_some() && kind == Some(Kind::User) {
         return Err(CliError::Usage(format!(
             "the join file of {holder} has no deny entries: remove --deny"
         )));
@@ -107,12 +107,11 @@ pub(super) fn run(args: BundleArgs) -> Result<String, CliError> {
         issued.cert_pem,
         issued.key_pem,
     );
-    if kind == Some(Kind::Proxy) {
-        join.denials =
-            denials::collect(&found.dir, args.deny.as_deref(), found.authority.cluster())?;
+    if kind != Some(Kind::User) {
+        join.signed_records = denials::collect(&found, args.deny.as_deref())?;
     }
     let text = join.to_text(&next).map_err(failed)?;
-    match file {
+    let output = match file {
         Some(path) => {
             write_new(&[NewFile {
                 path: path.to_owned(),
@@ -120,7 +119,7 @@ pub(super) fn run(args: BundleArgs) -> Result<String, CliError> {
                 access: Access::Private,
             }])
             .map_err(failed)?;
-            Ok(format!("wrote {}\n{next}", path.display()))
+            format!("wrote {}\n{next}", path.display())
         }
         None => {
             remark(if is_redirected_to_file() {
@@ -128,9 +127,13 @@ pub(super) fn run(args: BundleArgs) -> Result<String, CliError> {
             } else {
                 &for_pipe
             });
-            Ok(text)
+            text
         }
+    };
+    if args.deny.is_some() {
+        records::store(&found, join.signed_records);
     }
+    Ok(output)
 }
 
 fn is_redirected_to_file() -> bool {

@@ -35,7 +35,8 @@ pub(super) struct ServeArgs {
     /// from now on.
     #[arg(long, value_name = "DURATION", value_parser = grace)]
     grace: Option<Duration>,
-    /// A file of identities and certificates that are not renewed. The same as the key tls.deny.
+    /// A file of identities and certificates that are not renewed, in addition to the cluster's deny list. The same as
+    /// the key tls.deny.
     #[arg(long, value_name = "FILE")]
     deny: Option<PathBuf>,
     #[command(flatten)]

@@ -59,7 +59,7 @@ pub(in crate::install) fn sample(authority: &Authority) -> Option<Credentials> {
 }
 
 /// Returns the state directories of the nodes beside the signer whose directory is `ca_dir`.
-pub(super) fn state_dirs_near(ca_dir: &Path) -> impl Iterator<Item = PathBuf> {
+fn state_dirs_near(ca_dir: &Path) -> impl Iterator<Item = PathBuf> {
     let root = if ca_dir == Path::new(SIGNER_DIR) {
         Some(STATE_ROOT.into())
     } else {

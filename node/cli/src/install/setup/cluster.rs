@@ -2,11 +2,12 @@
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use certs::{AUTHORITY_CERT_FILE, AUTHORITY_DAYS, AUTHORITY_KEY_FILE, Authority, Kind, Validity};
 use clap::Args;
 use mesh_config::snapshot::SavedSnapshot;
-use mesh_config::{ConfigFiles, DEFAULT_SIGNER, DenyList, Lifetimes};
+use mesh_config::{ConfigFiles, DEFAULT_SIGNER, DenyList, Lifetimes, RoleSpec};
 use mesh_io::message::shell_word;
 use mesh_proto::name::{Cluster, NodeName};
 use mesh_proto::target::IpProtocol;
@@ -20,6 +21,7 @@ use super::templates::{
 };
 use super::verify::Check;
 use super::{HostArgs, ListenerArgs, load, set_up_node, sources};
+use crate::install::certs::records;
 use crate::terminal::error::{CliError, failed, usage};
 use crate::terminal::input::read_input;
 use crate::terminal::program;
@@ -233,9 +235,12 @@ fn is_refused_contact(acme: &str, email: &str) -> bool {
 }
 
 /// Returns `None` unless the proxy has a valid config.
-fn deny_list(host: &Host, proxy: &NodeName) -> Option<DenyList> {
+fn deny_list(host: &Host, proxy: &NodeName) -> Option<Arc<DenyList>> {
     let loaded = load(&sources(&host.config(proxy)), &ConfigFiles::Disk).ok()?;
-    Some(DenyList::clone(&loaded.settings.0.deny))
+    match loaded.settings.0.into_role() {
+        RoleSpec::Proxy(spec) => Some(records::in_force_at(&spec)),
+        RoleSpec::Agent(_) => None,
+    }
 }
 
 fn default_cluster(address: &str) -> Option<Cluster> {

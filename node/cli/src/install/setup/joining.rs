@@ -34,7 +34,7 @@ pub(super) struct ProxyArgs {
     /// Listen on IPv6 as well as IPv4. An IPv6 address of this host implies it.
     #[arg(long)]
     ipv6: bool,
-    /// The proxy from which this one takes its grants, sites, passwords and revocations, now and after each change.
+    /// The proxy from which this one takes its grants, sites and passwords, now and after each change.
     #[arg(
         long,
         value_name = "NAME",
@@ -43,9 +43,9 @@ pub(super) struct ProxyArgs {
     )]
     follow: Option<NodeName>,
     /// In place of --follow: a copy of /etc/mesh/shared of the first proxy, which you keep in step yourself.
-    #[arg(long, value_name = "DIR", requires = "deny")]
+    #[arg(long, value_name = "DIR")]
     shared: Option<PathBuf>,
-    /// A copy of the first proxy's deny list, /var/lib/mesh/NAME/denied.txt. Required with --shared.
+    /// The first lines of this proxy's tls.deny. It receives the cluster's deny list without this option.
     #[arg(long, value_name = "FILE")]
     deny: Option<PathBuf>,
     /// Exchange the keys of ACME certificates with the other proxies, which must do so too. Required with ACME.
@@ -114,9 +114,8 @@ fn sharing_role(args: &ProxyArgs, host: &Host, name: &NodeName) -> Result<Sharin
         }
         (Some(source), Some(_)) => Err(usage(format!(
             "{name} has shared files of its own, so nothing was changed: give them up with `mesh setup follow {source}`, \
-             or keep them with --shared {} --deny {} in place of --follow",
-            host.shared_dir().display(),
-            host.deny_list(name).display()
+             or keep them with --shared {} in place of --follow",
+            host.shared_dir().display()
         ))),
         (None, Some(SharingRole::Follower(source))) => Err(usage(format!(
             "{name} follows {source}, so nothing was changed: write --follow {source} in place of --shared, or run `mesh setup source`"

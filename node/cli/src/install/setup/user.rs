@@ -23,6 +23,7 @@ use super::signer::Signer;
 use super::templates::proxy_addresses;
 use super::verify::Check;
 use crate::client::admin;
+use crate::install::certs::records;
 use crate::install::certs::serve::SSO_FILE;
 use crate::operate::checks::Finding;
 use crate::process::runtime::block_on;
@@ -164,11 +165,11 @@ pub(super) fn run(args: &UserArgs) -> Result<(), CliError> {
         Some(signer) if is_issued => {
             let join = add_join(&mut plan, args, user, &host, &signer, proxy.addresses())?;
             let (_, credentials) = parse_join(&host.login_file(user), &join).map_err(failed)?;
-            if proxy.spec.deny.denies(&credentials) {
+            if records::in_force_at(&proxy.spec).denies(&credentials) {
                 plan.warnings.push(Finding::warning(
                     "certificate",
                     format!("the proxy's deny list rejects the new certificate of {user}"),
-                    "choose another name, or delete the entry at each proxy and at the signer",
+                    "choose another name, or lift the entry with `mesh certs deny --remove`",
                 ));
             }
         }

@@ -1,82 +1,79 @@
-//! The deny entries for a proxy's join file, without which a revoked key could pose as its source.
+//! The signed records for a node's join file, without which a revoked proxy could be the first that it trusts.
 
-use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
+use certs::statement::SignedStatement;
 use mesh_config::DenyEntry;
-use mesh_config::input::read_text_or_pipe;
-use mesh_config::setup_layout::DENY_FILE;
-use mesh_proto::name::Cluster;
+use mesh_proto::denials::Statement;
 
-use crate::install::certs::trust::state_dirs_near;
-use crate::terminal::error::{CliError, usage};
+use crate::install::certs::authority_dir::FoundAuthority;
+use crate::install::certs::deny::lines::Lines;
+use crate::install::certs::records;
+use crate::terminal::error::{CliError, failed};
 use crate::terminal::print::remark;
 
-/// The join file must still fit into an environment variable.
-const ENTRIES_MAX: usize = 1000;
+/// With these in Base64, the join file must still fit into an environment variable.
+const RECORDS_BYTES_MAX: usize = 64 << 10;
 
-const LIST_BYTES_MAX: u64 = 8 << 20;
-
-/// Returns the entries that may cover a proxy, from the list `named` and from those near the CA.
+/// Returns the records beside the CA, and new ones for the lines of the file `named` that may cover a proxy.
 pub(super) fn collect(
-    ca_dir: &Path,
+    key: &FoundAuthority,
     named: Option<&Path>,
-    cluster: &Cluster,
-) -> Result<Vec<String>, CliError> {
-    let mut entries = BTreeSet::new();
-    if let Some(file) = named {
-        add(&mut entries, file, cluster).map_err(|why| usage(format!("--deny {why}")))?;
-    }
-    for file in lists_near(ca_dir) {
-        if let Err(why) = add(&mut entries, &file, cluster) {
-            remark(&format!(
-                "warning: the join file may lack revoked proxies: {why}\n"
-            ));
-        }
-    }
-    if entries.len() > ENTRIES_MAX {
+) -> Result<Vec<Vec<u8>>, CliError> {
+    let new = named.map(|file| sign_lines(key, file)).transpose()?;
+    let new = new.unwrap_or_default();
+    let denials = records::read(key, new.clone()).or_else(|why| {
         remark(&format!(
-            "warning: the join file has only {ENTRIES_MAX} of {} deny entries: give `mesh setup proxy` the whole list with --deny\n",
-            entries.len()
+            "warning: the join file may lack revoked proxies: {why}; correct that, or move the file away\n"
+        ));
+        records::unsaved(key, new)
+    });
+    let mut all = denials.map_err(failed)?.signed_records();
+    all.sort_by_cached_key(|record| importance(key, record));
+    let mut bytes = 0;
+    let fitting = all.iter().take_while(|record| {
+        bytes += record.len();
+        bytes <= RECORDS_BYTES_MAX
+    });
+    let omitted = all.split_off(fitting.count());
+    let is_denial = |record: &&Vec<u8>| importance(key, record) != Importance::Lifting;
+    let count = omitted.iter().filter(is_denial).count();
+    if count > 0 {
+        remark(&format!(
+            "warning: the join file has no room for {count} of the signed denials: put them into the node's tls.deny, or \
+             it learns of them only from a proxy\n"
         ));
     }
-    Ok(entries
-        .iter()
-        .take(ENTRIES_MAX)
-        .map(DenyEntry::to_string)
-        .collect())
+    Ok(all)
 }
 
-/// Returns the signer's list, and those of the proxies that `mesh setup` has put beside the signer.
-fn lists_near(ca_dir: &Path) -> impl Iterator<Item = PathBuf> {
-    let dirs = state_dirs_near(ca_dir).chain([ca_dir.to_owned()]);
-    dirs.map(|dir| dir.join(DENY_FILE))
-        .filter(|file| file.is_file())
+/// A line has the same id as at a proxy that has it in its file, so a stale file cannot undo a lifting.
+fn sign_lines(key: &FoundAuthority, file: &Path) -> Result<Vec<Vec<u8>>, CliError> {
+    let cluster = key.authority.cluster();
+    let known = records::signed_entries(key);
+    let lines = Lines::of_file("--deny", file)?;
+    let entries: Vec<DenyEntry> = lines.known_entries(cluster).collect();
+    let is_new = |entry: &&DenyEntry| entry.may_cover_proxy_of(cluster) && !known.contains(entry);
+    let new: Vec<&DenyEntry> = entries.iter().filter(is_new).collect();
+    records::sign_denials(key, &new, 0)
 }
 
-/// Adds the valid lines even if others are invalid.
-fn add(entries: &mut BTreeSet<DenyEntry>, file: &Path, cluster: &Cluster) -> Result<(), String> {
-    let text = read_text_or_pipe(file, LIST_BYTES_MAX).map_err(|error| {
-        let remedy = error.remedy.unwrap_or("check the path and its permissions");
-        format!("{} {}: {remedy}", file.display(), error.what)
-    })?;
-    let mut result = Ok(());
-    for (index, line) in text.lines().enumerate() {
-        let line = line.split('#').next().unwrap_or_default().trim();
-        match DenyEntry::parse(line, cluster) {
-            // A serial number does not show the kind of its certificate.
-            Ok(entry) if entry.names_proxy() || matches!(entry, DenyEntry::Serial(_)) => {
-                entries.insert(entry);
-            }
-            Err(remedy) if !line.is_empty() && result.is_ok() => {
-                result = Err(format!(
-                    "{}:{} is not an entry: {remedy}",
-                    file.display(),
-                    index + 1
-                ));
-            }
-            Ok(_) | Err(_) => {}
-        }
+/// The order in which records get room.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Importance {
+    NamedProxy,
+    Serial,
+    Lifting,
+}
+
+fn importance(key: &FoundAuthority, record: &[u8]) -> Importance {
+    let cluster = key.authority.cluster();
+    let signed = SignedStatement::parse(record);
+    match signed.and_then(|signed| serde_json::from_slice(&signed.content).ok()) {
+        Some(Statement::Deny(denial)) => match DenyEntry::parse(&denial.entry, cluster) {
+            Ok(entry) if entry.names_proxy_of(cluster) => Importance::NamedProxy,
+            Ok(_) | Err(_) => Importance::Serial,
+        },
+        Some(Statement::Lift(_)) | None => Importance::Lifting,
     }
-    result
 }

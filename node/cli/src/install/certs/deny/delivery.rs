@@ -1,208 +1,249 @@
-//! Sends an entry of `tls.deny` to the signer and to every proxy.
-//!
-//! The command connects to each proxy itself. If proxies forwarded entries to each other, the key of one proxy
-//! would suffice to lock the operators out of all of them.
+//! Sends a change of the deny list to one node, and waits until the running proxies have saved it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use futures_util::future::maybe_done;
-use futures_util::{StreamExt as _, stream};
+use data_encoding::BASE64;
 use http::Method;
-use mesh_config::api::admin_api::{DenyMatches, DenyQuery, DenyRequest, DenyScope, SharedConfig};
+use mesh_config::DenyEntry;
+use mesh_config::api::admin_api::{DenyChanges, DenyDelivery, DenyMatches, DenyQuery, DenyScope};
 use mesh_link::denied::AddEntryError;
-use mesh_user::UserConfig;
 use tokio::time::Instant;
 
 use crate::client::admin::{self, AdminClient, ClientError, json};
-use crate::terminal::error::CliError;
-use crate::terminal::print::print;
+use crate::terminal::error::{CliError, failed};
+use crate::terminal::print::{print, remark};
 use crate::terminal::program;
 
-const PATH: &str = "/api/v1/deny";
-const SHARED_CONFIG_PATH: &str = "/api/v1/shared-config";
+pub(super) const SCOPE_PATH: &str = "/api/v1/deny";
+pub(super) const LIST_PATH: &str = "/api/v1/deny/list";
 const MATCHES_PATH: &str = "/api/v1/deny/matches";
+
+pub(super) const TOO_OLD: &str = "the node runs version 0.6.0 or earlier, which has no deny list of the cluster: upgrade \
+    and restart a proxy, and name it with --proxy; until then, use the program of that version, or edit the file of \
+    tls.deny at each proxy";
 
 /// The longest that the query for matches delays an entry. The entry is sent whatever its result.
 const MATCHES_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The longest that the signer delays the proxies. It enforces an entry before it waits for its disk.
-const SIGNER_LEAD: Duration = Duration::from_secs(2);
+/// The time for the proxies to save a change, and the pause between two checks.
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(20);
+const DELIVERY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The time for followers to fetch an entry from their source, and the pause between two checks.
-const FOLLOWERS_TIMEOUT: Duration = Duration::from_secs(10);
-const FOLLOWERS_INTERVAL: Duration = Duration::from_millis(250);
+/// The time for a proxy of version 0.6.0 to fetch an entry from its source.
+const OLDER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The most proxies that are contacted at one time.
-const CONCURRENT_PROXIES_MAX: usize = 32;
+/// The most entries that are checked at the proxies of version 0.6.0, with one query each.
+const OLDER_ENTRIES_MAX: usize = 16;
 
-/// The connections through `--proxy` for each proxy of the cluster. A load balancer that chooses at random misses a
-/// proxy in fewer than 1 of 2,900 runs.
-const BALANCER_ATTEMPTS_PER_PROXY: usize = 8;
+/// Half of the largest body that the admin API accepts, which leaves room for the syntax of JSON.
+const BATCH_BYTES_MAX: usize = 128 << 10;
 
-/// The result at one node.
-enum Delivery {
-    /// With what the entry has matched, if the node has reported it.
-    Denied(Option<DenyMatches>),
-    /// The entry is in force until the node restarts.
-    Unsaved(String, Option<DenyMatches>),
-    Refused(String),
-    Unreachable(String),
+/// New records of the list.
+#[derive(Default)]
+pub(super) struct Change<'a> {
+    pub(super) unsigned: Vec<String>,
+    pub(super) signed: Vec<Vec<u8>>,
+    /// The entries of both. Empty for liftings.
+    pub(super) denied: &'a [DenyEntry],
+}
+
+impl Change<'_> {
+    /// Returns why the node has not saved the change, which is in force all the same.
+    pub(super) async fn send(&self, client: &AdminClient) -> Result<Option<String>, CliError> {
+        let signed = self.signed.iter().map(|record| BASE64.encode(record));
+        let signed = batches(signed).into_iter().map(|signed| DenyChanges {
+            signed,
+            entries: Vec::new(),
+        });
+        let unsigned = batches(self.unsigned.iter().cloned()).into_iter();
+        let unsigned = unsigned.map(|entries| DenyChanges {
+            entries,
+            signed: Vec::new(),
+        });
+        let mut unsaved = None;
+        for (index, batch) in signed.chain(unsigned).enumerate() {
+            let sent = client.request(Method::POST, LIST_PATH, json(&batch)).await;
+            match sent.map_err(|error| error.if_too_old(TOO_OLD)) {
+                Ok(_) => unsaved = None,
+                Err(ClientError::Refused {
+                    reason,
+                    status: AddEntryError::UNSAVED_STATUS,
+                    ..
+                }) => unsaved = Some(reason),
+                Err(error) if index == 0 => return Err(error.into()),
+                Err(error) => {
+                    return Err(failed(format!(
+                        "{error}\nonly a part of the change is in force: correct the cause, and repeat the command"
+                    )));
+                }
+            }
+        }
+        Ok(unsaved)
+    }
+
+    /// Waits for the other proxies. `unsaved` is the result of [`Self::send`].
+    pub(super) async fn wait(
+        &self,
+        client: &AdminClient,
+        unsaved: Option<String>,
+    ) -> Result<Delivery, CliError> {
+        let until = Instant::now() + DELIVERY_TIMEOUT;
+        let mut scope = loop {
+            let mut scope: DenyScope = client.get(SCOPE_PATH).await.map_err(|error| {
+                failed(format!(
+                    "one node has the change, but has not reported whether the others do: {error}"
+                ))
+            })?;
+            scope.delivery.remove(&scope.node);
+            if !scope.delivery.values().any(is_pending) || Instant::now() >= until {
+                break scope;
+            }
+            tokio::time::sleep(DELIVERY_INTERVAL).await;
+        };
+        self.confirm_at_older(client, &mut scope.delivery).await;
+        let own = match unsaved {
+            Some(_) => DenyDelivery::Unsaved,
+            None => DenyDelivery::Saved,
+        };
+        scope.delivery.insert(scope.node.clone(), own);
+        for name in scope.absent.keys() {
+            let state = scope.delivery.entry(name.clone());
+            state.or_insert(DenyDelivery::Unreachable);
+        }
+        Ok(Delivery {
+            scope,
+            unsaved,
+            is_lifting: self.denied.is_empty(),
+        })
+    }
+
+    /// Marks the proxies of version 0.6.0 that have saved all entries.
+    async fn confirm_at_older(
+        &self,
+        client: &AdminClient,
+        states: &mut BTreeMap<String, DenyDelivery>,
+    ) {
+        if !(1..=OLDER_ENTRIES_MAX).contains(&self.denied.len()) {
+            return;
+        }
+        let until = Instant::now() + OLDER_TIMEOUT;
+        loop {
+            let older = states.iter();
+            let older = older.filter(|(_, state)| **state == DenyDelivery::Unsupported);
+            let mut confirmed: BTreeSet<String> = older.map(|(name, _)| name.clone()).collect();
+            if confirmed.is_empty() || Instant::now() >= until {
+                return;
+            }
+            for entry in self.denied {
+                let found = query(client, entry, true).await.unwrap_or_default();
+                confirmed.retain(|name| found.listed_at.contains(name));
+            }
+            states.extend(
+                confirmed
+                    .into_iter()
+                    .map(|name| (name, DenyDelivery::Saved)),
+            );
+            tokio::time::sleep(DELIVERY_INTERVAL).await;
+        }
+    }
+}
+
+fn is_pending(state: &DenyDelivery) -> bool {
+    *state == DenyDelivery::Pending
+}
+
+fn batches(texts: impl Iterator<Item = String>) -> Vec<Vec<String>> {
+    let mut batches: Vec<Vec<String>> = Vec::new();
+    let mut bytes = 0;
+    for text in texts {
+        bytes += text.len();
+        match batches.last_mut() {
+            Some(batch) if bytes <= BATCH_BYTES_MAX => batch.push(text),
+            Some(_) | None => {
+                bytes = text.len();
+                batches.push(vec![text]);
+            }
+        }
+    }
+    batches
+}
+
+/// Which proxies have a change.
+pub(crate) struct Delivery {
+    /// Its `delivery` also has the node that has received the change, and the absent proxies.
+    scope: DenyScope,
+    /// Why that node has not saved it.
+    unsaved: Option<String>,
+    is_lifting: bool,
 }
 
 impl Delivery {
-    fn is_unreachable(&self) -> bool {
-        matches!(self, Self::Unreachable(_))
+    /// Leaves out the proxies that the change has denied.
+    pub(super) fn leave_out(&mut self, denied: &[&str]) {
+        let states = &mut self.scope.delivery;
+        states.retain(|name, _| !denied.contains(&name.as_str()));
     }
 
-    fn failure(&self, node: &str) -> Option<String> {
-        match self {
-            Self::Denied(_) => None,
-            Self::Unsaved(why, _) => Some(format!("not saved at {node}: {why}")),
-            Self::Refused(why) | Self::Unreachable(why) => {
-                Some(format!("not denied at {node}: {why}"))
-            }
-        }
+    /// Whether the cluster renews certificates.
+    pub(super) fn has_signer(&self) -> bool {
+        self.scope.signer.is_some()
     }
-}
 
-impl From<ClientError> for Delivery {
-    fn from(error: ClientError) -> Self {
-        match error {
-            ClientError::Refused {
-                reason,
-                status: AddEntryError::UNSAVED_STATUS,
-                ..
-            } => Self::Unsaved(reason, None),
-            ClientError::Refused { reason, .. } => Self::Refused(reason),
-            ClientError::Unreachable { .. }
-            | ClientError::Identity(_)
-            | ClientError::InvalidResponse { .. } => Self::Unreachable(error.to_string()),
-        }
+    fn with_state(&self, wanted: DenyDelivery) -> impl Iterator<Item = &str> {
+        let states = self.scope.delivery.iter();
+        states.filter_map(move |(name, state)| (*state == wanted).then_some(name.as_str()))
     }
-}
 
-/// The results of an entry at all nodes.
-pub(crate) struct Denial {
-    text: String,
-    results: BTreeMap<String, Delivery>,
-    /// The proxies that are stopped, and so were not contacted.
-    absent: Vec<String>,
-    /// Further ones, which will fetch the entry from their source.
-    pub(super) absent_followers: Vec<String>,
-    /// See [`DenyScope::signer`].
-    pub(super) signer: Option<bool>,
-    /// Why the connected signer has not stored the entry.
-    pub(super) signer_error: Option<String>,
-}
+    fn verb(&self) -> &'static str {
+        if self.is_lifting { "lifted" } else { "denied" }
+    }
 
-impl Denial {
-    /// Sends an entry to the node of `client` and to the signer, and as `user` to the other proxies.
-    pub(crate) async fn send(
-        client: &AdminClient,
-        user: Option<&UserConfig>,
-        text: &str,
-    ) -> Result<Self, CliError> {
-        let scope: DenyScope = client.get(PATH).await?;
-        // The signer comes first, so that the thief cannot renew through a proxy that lacks the entry.
-        let at_signer = async {
-            match scope.signer {
-                Some(true) => Some(send(client, text, true).await),
-                Some(false) | None => None,
-            }
-        };
-        let mut at_signer = Box::pin(maybe_done(at_signer));
-        let _ = tokio::time::timeout(SIGNER_LEAD, &mut at_signer).await;
-        let others = stream::iter(scope.proxies)
-            .map(|(name, addresses)| async move {
-                let delivery = send_directly(user, &name, addresses, text).await;
-                (name, delivery)
-            })
-            .buffer_unordered(CONCURRENT_PROXIES_MAX)
-            .collect::<BTreeMap<String, Delivery>>();
-        // A node whose disk hangs must not delay the others.
-        let ((), first, mut results) =
-            tokio::join!(biased; &mut at_signer, send_to(client, &scope.node, text), others);
-        let signer_error = match at_signer.as_mut().take_output().flatten() {
-            Some(Delivery::Denied(_)) => print("denied at the signer\n").map(|()| None)?,
-            other => other.and_then(|it| it.failure("the signer")),
-        };
-        let is_incomplete =
-            !scope.absent.is_empty() || results.values().any(Delivery::is_unreachable);
-        let followers = if is_incomplete && matches!(first, Delivery::Denied(_)) {
-            followers(client, &scope.node).await
-        } else {
-            Vec::new()
-        };
-        find_listed(client, text, &followers, &mut results).await;
-        results.insert(scope.node, first);
-        if let Some(user) = user {
-            send_through_balancer(user, text, &mut results).await;
-        }
-        let denied = results
-            .iter()
-            .filter(|(_, it)| matches!(it, Delivery::Denied(_)));
-        match &Vec::from_iter(denied.map(|(name, _)| name.as_str()))[..] {
+    /// Names the proxies that have saved the change, and those that will receive it later.
+    pub(crate) fn print(&self) -> Result<(), CliError> {
+        let verb = self.verb();
+        let saved: Vec<&str> = self.with_state(DenyDelivery::Saved).collect();
+        match &saved[..] {
             [] => {}
-            [only] => print(&format!("denied at {only}\n"))?,
-            [others @ .., last] => print(&format!("denied at {} and {last}\n", others.join(", ")))?,
+            [only] => print(&format!("{verb} at {only}\n"))?,
+            [others @ .., last] => print(&format!("{verb} at {} and {last}\n", others.join(", ")))?,
         }
-        // A stopped proxy does not need its own entry.
-        let is_missed =
-            |name: &String| !results.contains_key(name) && text != format!("proxy:{name}");
-        let absent = scope.absent.into_keys().filter(is_missed);
-        let (absent_followers, absent) = absent.partition(|it| followers.contains(it));
-        Ok(Self {
-            text: text.to_owned(),
-            absent,
-            absent_followers,
-            results,
-            signer: scope.signer,
-            signer_error,
-        })
-    }
-
-    /// The command that sends the same entry again.
-    pub(crate) fn command(&self) -> String {
-        format!("{} certs deny {}", program::name(), self.text)
-    }
-
-    /// Describes each running proxy that has not stored the entry.
-    pub(crate) fn failures(&self) -> Vec<String> {
-        self.results
-            .iter()
-            .filter_map(|(name, it)| it.failure(name))
-            .collect()
-    }
-
-    /// Describes each stopped proxy that will not get the entry by itself.
-    pub(crate) fn missed(&self) -> impl Iterator<Item = String> {
-        self.absent.iter().map(|name| {
-            format!(
-                "not denied at {name}: it is stopped or cut off; when it is back, run `{}`; {}",
-                self.command(),
+        for name in self.with_state(DenyDelivery::Unreachable) {
+            remark(&format!(
+                "note: {name} is stopped or cut off, and gets the change when it reaches another proxy; {}\n",
                 how_to_retire(name)
-            )
-        })
+            ));
+        }
+        if let [only] = saved[..]
+            && self.scope.signer != Some(true)
+        {
+            remark(&format!(
+                "note: only {only} has saved the change: keep its state directory until another proxy or a signer has connected\n"
+            ));
+        }
+        Ok(())
     }
 
-    /// Why the signer has not stored the entry. That is no failure, because clients reach it through the proxies.
-    pub(crate) fn signer_failure(&self) -> Option<&str> {
-        let absent =
-            (self.signer != Some(true)).then_some("not denied at the signer: it is not connected");
-        self.signer_error.as_deref().or(absent)
-    }
-
-    /// Whether the entry has closed a connection.
-    pub(crate) fn has_matched(&self) -> bool {
-        self.reports().flatten().any(|it| !it.connected.is_empty())
-    }
-
-    pub(super) fn reports(&self) -> impl Iterator<Item = Option<&DenyMatches>> {
-        self.results.values().filter_map(|delivery| match delivery {
-            Delivery::Denied(matches) | Delivery::Unsaved(_, matches) => Some(matches.as_ref()),
-            Delivery::Refused(_) | Delivery::Unreachable(_) => None,
-        })
+    /// Describes each running proxy that has not saved the change.
+    pub(crate) fn failures(&self) -> Vec<String> {
+        let verb = self.verb();
+        let describe = |(name, state): (&String, &DenyDelivery)| match state {
+            DenyDelivery::Saved | DenyDelivery::Unreachable => None,
+            DenyDelivery::Unsaved => {
+                let own = self.unsaved.as_deref().filter(|_| *name == self.scope.node);
+                let why = own.unwrap_or(
+                    "the change is in force, but only in its memory: `mesh status` there shows why",
+                );
+                Some(format!("not saved at {name}: {why}"))
+            }
+            DenyDelivery::Pending => Some(format!(
+                "not confirmed at {name}: its list still differs after {DELIVERY_TIMEOUT:?}: `mesh status` there shows why"
+            )),
+            DenyDelivery::Unsupported => Some(format!(
+                "not {verb} at {name}: it runs version 0.6.0 or earlier: upgrade it, or make the change in its file of tls.deny"
+            )),
+        };
+        self.scope.delivery.iter().filter_map(describe).collect()
     }
 }
 
@@ -214,143 +255,38 @@ pub(crate) fn how_to_retire(proxy: &str) -> String {
     )
 }
 
-/// Returns no names unless the node of `client` is a source.
-async fn followers(client: &AdminClient, node: &str) -> Vec<String> {
-    let state = client.get::<SharedConfig>(SHARED_CONFIG_PATH).await.ok();
-    let state = state
-        .filter(|it| it.source.as_deref() == Some(node))
-        .unwrap_or_default();
-    state.followers.into_iter().map(|it| it.name).collect()
+/// Returns what an entry matches in the cluster, or only at the node if its peers do not answer.
+pub(super) async fn matches(client: &AdminClient, entry: &DenyEntry) -> Option<DenyMatches> {
+    let (all, own) = tokio::join!(biased; query(client, entry, true), query(client, entry, false));
+    all.or(own)
 }
 
-/// Marks the unreachable proxies that have the entry all the same, and gives followers the time to fetch it.
-async fn find_listed(
+pub(super) async fn query(
     client: &AdminClient,
-    entry: &str,
-    followers: &[String],
-    results: &mut BTreeMap<String, Delivery>,
-) {
-    let until = Instant::now() + FOLLOWERS_TIMEOUT;
-    while results.values().any(Delivery::is_unreachable) {
-        for name in matches(client, entry, true)
-            .await
-            .unwrap_or_default()
-            .listed_at
-        {
-            if let Some(result @ Delivery::Unreachable(_)) = results.get_mut(&name) {
-                // A follower has closed its matching connections without a report.
-                let report = DenyMatches {
-                    is_listed: true,
-                    ..DenyMatches::default()
-                };
-                *result = Delivery::Denied((!followers.contains(&name)).then_some(report));
-            }
-        }
-        if Instant::now() >= until
-            || !followers
-                .iter()
-                .filter_map(|it| results.get(it))
-                .any(Delivery::is_unreachable)
-        {
-            return;
-        }
-        tokio::time::sleep(FOLLOWERS_INTERVAL).await;
-    }
-}
-
-async fn send(client: &AdminClient, entry: &str, signer: bool) -> Delivery {
-    let request = DenyRequest {
-        entry: entry.to_owned(),
-        signer,
-    };
-    match client.request(Method::POST, PATH, json(&request)).await {
-        Ok(_) => Delivery::Denied(None),
-        Err(error) => error.into(),
-    }
-}
-
-async fn matches(client: &AdminClient, entry: &str, peers: bool) -> Option<DenyMatches> {
-    let entry = entry.to_owned();
+    entry: &DenyEntry,
+    peers: bool,
+) -> Option<DenyMatches> {
+    let entry = entry.to_string();
     let path = admin::with_query(MATCHES_PATH, &DenyQuery { entry, peers });
-    tokio::time::timeout(MATCHES_TIMEOUT, client.get(&path))
-        .await
-        .ok()?
-        .ok()
+    let answer = tokio::time::timeout(MATCHES_TIMEOUT, client.get(&path)).await;
+    answer.ok()?.ok()
 }
 
-/// Sends the entry, and checks that the response is from the proxy `name`.
-async fn send_to(client: &AdminClient, name: &str, entry: &str) -> Delivery {
-    // The query comes first, because the entry closes the connections that it matches.
-    let found = matches(client, entry, false).await;
-    let mut delivery = send(client, entry, false).await;
-    if let Delivery::Denied(matches) | Delivery::Unsaved(_, matches) = &mut delivery {
-        *matches = found;
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_running_proxies_without_the_change_are_failures() {
+        let scope = r#"{"node":"p1","proxies":{},"signer":null,"delivery":
+            {"p1":"saved","p2":"unreachable","p3":"unsupported","p4":"unsaved","p5":"pending"}}"#;
+        let delivery = Delivery {
+            scope: serde_json::from_str(scope).unwrap(),
+            unsaved: None,
+            is_lifting: false,
+        };
+        let failures = delivery.failures();
+        let subjects = failures.iter().filter_map(|line| line.split(':').next());
+        assert!(subjects.eq(["not denied at p3", "not saved at p4", "not confirmed at p5"]));
     }
-    match client.last_proxy() {
-        Some(other) if other.as_str() != name => Delivery::Unreachable(format!(
-            "its address leads to {other}: run the command with its own address in --proxy"
-        )),
-        Some(_) | None => delivery,
-    }
-}
-
-async fn send_directly(
-    user: Option<&UserConfig>,
-    name: &str,
-    addresses: Vec<String>,
-    entry: &str,
-) -> Delivery {
-    let Some(user) = user else {
-        return Delivery::Unreachable(
-            "an admin listener changes only its own node: run `mesh certs deny` on the host of each proxy, or with --proxy and --identity".into(),
-        );
-    };
-    let Some(client) = AdminClient::of_peer(user, addresses) else {
-        return Delivery::Unreachable(
-            "it advertises no address: run the command with its address in --proxy".into(),
-        );
-    };
-    let delivery = send_to(&client, name, entry).await;
-    client.close().await;
-    delivery
-}
-
-/// Connects to the addresses of `--proxy` repeatedly, because a load balancer may lead to the unreachable proxies.
-async fn send_through_balancer(
-    user: &UserConfig,
-    entry: &str,
-    results: &mut BTreeMap<String, Delivery>,
-) {
-    for address in &user.proxies {
-        for _ in 0..BALANCER_ATTEMPTS_PER_PROXY * results.len() {
-            if !results.values().any(Delivery::is_unreachable) {
-                return;
-            }
-            let client = connect(user, vec![address.clone()]);
-            let scope = client.get::<DenyScope>(PATH).await;
-            if let Ok(scope) = &scope
-                && results
-                    .get(&scope.node)
-                    .is_none_or(Delivery::is_unreachable)
-            {
-                results.insert(
-                    scope.node.clone(),
-                    send_to(&client, &scope.node, entry).await,
-                );
-            }
-            client.close().await;
-            if matches!(
-                scope,
-                Err(ClientError::Unreachable { .. } | ClientError::Identity(_))
-            ) {
-                break;
-            }
-        }
-    }
-}
-
-fn connect(user: &UserConfig, addresses: Vec<String>) -> AdminClient {
-    let mut config = user.clone();
-    config.proxies = addresses;
-    AdminClient::over_quic(config)
 }

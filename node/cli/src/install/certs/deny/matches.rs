@@ -1,4 +1,4 @@
-//! Describes what an entry has matched at the nodes that have accepted it.
+//! Describes what an entry has matched in the cluster.
 
 use std::collections::BTreeSet;
 
@@ -9,33 +9,17 @@ use mesh_config::api::admin_api::DenyMatches;
 /// The most identities that are printed.
 const NAMES_MAX: usize = 10;
 
-/// Returns the lines for the operator. `reports` has `None` for each node that has sent none.
+/// Returns the lines for the operator. `found` is `None` if the node has not reported its matches.
 pub(super) fn describe(
     entry: &DenyEntry,
-    reports: &[Option<&DenyMatches>],
+    found: Option<&DenyMatches>,
     has_signer: bool,
 ) -> Vec<String> {
-    let mut all = DenyMatches::default();
-    for report in reports.iter().flatten() {
-        all.connected.extend(report.connected.iter().cloned());
-        all.enrolled_by.extend(report.enrolled_by.iter().cloned());
-        all.is_known_agent |= report.is_known_agent;
-        all.is_enrolment_file |= report.is_enrolment_file;
-        all.is_listed |= report.is_listed;
-    }
-    let (mut lines, reported) = (Vec::new(), reports.iter().flatten().count());
-    if reported > 0 {
-        lines.push(summary(entry, &all));
-    }
-    if reported < reports.len() {
-        lines.push(format!(
-            "note: {} of {} nodes did not report what the entry matches there; \
-             they may be busy, or older than this command",
-            reports.len() - reported,
-            reports.len()
-        ));
-    }
-    lines.extend(enrolment_note(entry, &all, has_signer));
+    let Some(found) = found else {
+        return vec!["note: the node did not report what the entry matches; it may be busy".into()];
+    };
+    let mut lines = vec![summary(entry, found)];
+    lines.extend(enrolment_note(entry, found, has_signer));
     lines
 }
 

@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use certs::format_utc;
+use mesh_config::DenyEntry;
 use mesh_io::clock::WallClock;
 use mesh_proto::name::NodeName;
 
 use super::other_rights;
 use crate::client::admin;
-use crate::install::certs::deny::Denial;
+use crate::install::certs::deny::{Delivery, deny_at};
 use crate::install::setup::HostArgs;
 use crate::install::setup::execute::execute;
 use crate::install::setup::host::Host;
@@ -17,7 +18,7 @@ use crate::install::setup::plan::{Content, Plan};
 use crate::install::setup::verify::Running;
 use crate::operate::checks::Finding;
 use crate::process::runtime::block_on;
-use crate::terminal::error::{CliError, failed};
+use crate::terminal::error::{CliError, failed, usage};
 use crate::terminal::print::print;
 
 /// A removal that fails before its first step must not look like a revocation.
@@ -43,8 +44,8 @@ pub(super) fn remove(
     plan.warnings.extend(other_rights(proxy, user));
     let until = WallClock::system().unix_time() + 1;
     let entry = format!("user:{user} issued-before {}", format_utc(until));
-    let denied = (!options.dry_run).then(|| block_on(deny(proxy, user, &entry)));
-    if !proxy.file.exists() && !matches!(&denied, Some(Ok(denial)) if denial.has_matched()) {
+    let denied = (!options.dry_run).then(|| block_on(deny(proxy, &entry)));
+    if !proxy.file.exists() && !matches!(&denied, Some(Ok((_, true)))) {
         plan.warnings.push(Finding::warning(
             "user",
             format!("{user} has no grant from `mesh setup user`, and no known connection"),
@@ -53,7 +54,7 @@ pub(super) fn remove(
     }
     let mut errors = match denied {
         None => print(&format!("would deny {entry}\n")).map(|()| Vec::new())?,
-        Some(Ok(denial)) => unfinished(user, &denial, &mut plan),
+        Some(Ok((delivery, _))) => unfinished(user, &delivery)?,
         Some(Err(error)) => vec![format!(
             "the certificates of {user} are not revoked: {error}; correct the cause and repeat this command"
         )],
@@ -66,38 +67,27 @@ pub(super) fn remove(
     admin::join_errors(&errors).map_err(failed)
 }
 
-/// The admin listener changes only its own proxy, so the others need the login of this account.
-async fn deny(proxy: &Proxy, user: &NodeName, entry: &str) -> Result<Denial, CliError> {
+/// Also returns whether the entry has closed a connection.
+async fn deny(proxy: &Proxy, line: &str) -> Result<(Delivery, bool), CliError> {
+    let entry = DenyEntry::parse(line, &proxy.spec.common.cluster).map_err(usage)?;
     let node = Running::of(&proxy.spec.common).await;
     let client = node.map_err(|finding| failed(finding.found))?.client;
-    let login = admin::login_of(&proxy.spec.common.cluster);
-    let login = login.filter(|it| it.credentials.identity().name != *user);
-    print(&format!("denying {entry}\n"))?;
-    let denial = Denial::send(&client, login.as_ref(), entry).await?;
+    print(&format!("denying {line}\n"))?;
+    let (delivery, found) = deny_at(&client, &entry).await?;
     // The entry also covers a certificate that is issued in this second.
     tokio::time::sleep(Duration::from_secs(1)).await;
-    Ok(denial)
+    let has_matched = found.is_some_and(|found| !found.connected.is_empty());
+    Ok((delivery, has_matched))
 }
 
-/// Returns the errors for the proxies that lack the entry, and adds the remaining steps to the plan.
-fn unfinished(user: &NodeName, denial: &Denial, plan: &mut Plan) -> Vec<String> {
-    let command = denial.command();
-    plan.warnings.extend(denial.signer_failure().map(|why| {
-        Finding::warning(
-            "signer",
-            why,
-            format!("when it is back, run `{command}` on your own machine"),
-        )
-    }));
-    let mut errors = denial.failures();
-    errors.extend(denial.missed());
+/// Prints which proxies have the entry, and returns the errors for the running ones that lack it.
+fn unfinished(user: &NodeName, delivery: &Delivery) -> Result<Vec<String>, CliError> {
+    delivery.print()?;
+    let mut errors = delivery.failures();
     if !errors.is_empty() {
-        plan.next +=
-            &format!("To finish the removal, run this on your own machine:\nnext: {command}\n");
         errors.push(format!(
-            "the removal of {user} is not complete until `{command}` has reached every proxy; \
-             run that instead of repeating this command, which makes a newer entry each time"
+            "the removal of {user} is not complete until every proxy has saved the entry"
         ));
     }
-    errors
+    Ok(errors)
 }

@@ -1,0 +1,146 @@
+//! `mesh certs deny --list` and `--remove`.
+
+use std::collections::BTreeSet;
+
+use mesh_config::api::admin_api::ListedDenial;
+use mesh_config::{DenyEntry, LINES_FILE_BYTES_MAX};
+use mesh_io::message::list_first;
+use mesh_link::denied::id_of;
+use mesh_proto::denials::{Denial, LIFTED_MAX, RecordId, Statement};
+use mesh_proto::name::Cluster;
+
+use super::contact::Contact;
+use super::delivery::Change;
+use crate::client::admin;
+use crate::install::certs::authority_dir::FoundAuthority;
+use crate::install::certs::records;
+use crate::terminal::error::CliError;
+use crate::terminal::print::{print_unrenamed, remark};
+
+/// The most entries that a message names.
+const NAMED_MAX: usize = 5;
+
+pub(super) fn print_list(contact: &Contact) -> Result<(), CliError> {
+    let denials = contact.denials.iter();
+    let text: String = denials
+        .map(|denial| line(denial, &contact.cluster))
+        .collect();
+    print_unrenamed(&text)?;
+    if text.len() as u64 > LINES_FILE_BYTES_MAX {
+        remark(
+            "note: this is more than a file of tls.deny may have: for such a file, remove the comments\n",
+        );
+    }
+    Ok(())
+}
+
+/// The texts come from a proxy. They must neither begin a line, nor make an entry look signed, because operators give
+/// the lines with `# signed` to the key of the CA.
+fn line(denial: &ListedDenial, cluster: &Cluster) -> String {
+    let plain = |text: &str| Denial::new(String::new(), 0, text).origin;
+    let Ok(entry) = DenyEntry::parse(&denial.entry, cluster) else {
+        return format!("# unknown to this version: {}\n", plain(&denial.entry));
+    };
+    let kind = if denial.is_signed {
+        "signed by"
+    } else {
+        "from"
+    };
+    let entry = entry.to_short(cluster);
+    format!("{entry}  # {kind} {}\n", plain(&denial.origin))
+}
+
+/// Lifts each known denial of the entries, and that which a line of a file would make.
+pub(super) async fn lift(
+    contact: &Contact,
+    key: &FoundAuthority,
+    entries: &[DenyEntry],
+) -> Result<(), CliError> {
+    let cluster = &contact.cluster;
+    let wanted: BTreeSet<&DenyEntry> = entries.iter().collect();
+    let mut ids: BTreeSet<RecordId> = entries.iter().map(|entry| id_of(entry, 0)).collect();
+    let mut listed = BTreeSet::new();
+    let mut has_line = false;
+    // Another copy of the key may have lifted a denial that would otherwise stay in new join files.
+    let beside_key = records::read(key, Vec::new()).map(|denials| denials.listed().denials);
+    let beside_key = beside_key.unwrap_or_default();
+    for denial in contact.denials.iter().chain(&beside_key) {
+        let entry = DenyEntry::parse(&denial.entry, cluster);
+        let (Ok(entry), Ok(nonce)) = (entry, denial.nonce.parse()) else {
+            continue;
+        };
+        if wanted.contains(&entry) {
+            ids.insert(id_of(&entry, nonce));
+            has_line |= nonce == 0;
+        }
+        listed.insert(entry);
+    }
+    let ids: Vec<RecordId> = ids.into_iter().collect();
+    let sign = |ids: &[RecordId]| records::sign(key, &Statement::Lift(ids.to_vec()));
+    let change = Change {
+        signed: ids.chunks(LIFTED_MAX).map(sign).collect::<Result<_, _>>()?,
+        ..Change::default()
+    };
+    let unsaved = change.send(&contact.client).await?;
+    records::store(key, change.signed.clone());
+    let delivery = change.wait(&contact.client, unsaved).await?;
+    delivery.print()?;
+
+    let unknown = entries.iter().filter(|entry| !listed.contains(entry));
+    if let Some(unknown) = named(unknown, cluster) {
+        remark(&format!(
+            "warning: the list had no denial of {unknown}: write each entry as `mesh certs deny --list` prints it\n"
+        ));
+    }
+    let identities: BTreeSet<_> = entries.iter().filter_map(identity).collect();
+    let is_related = |entry: &&DenyEntry| {
+        !wanted.contains(entry) && identity(entry).is_some_and(|who| identities.contains(who))
+    };
+    if let Some(related) = named(listed.iter().filter(is_related), cluster) {
+        remark(&format!("note: the list still has {related}\n"));
+    }
+    if has_line {
+        remark(
+            "note: a line in a file of tls.deny still applies at its own node: delete it there too\n",
+        );
+    }
+    admin::join_errors(&delivery.failures()).map_err(CliError::Failed)
+}
+
+fn identity(entry: &DenyEntry) -> Option<&certs::Identity> {
+    match entry {
+        DenyEntry::Identity(who) | DenyEntry::IssuedBefore(who, _) => Some(who),
+        DenyEntry::Serial(_) | DenyEntry::EnrolledBy(_) => None,
+    }
+}
+
+fn named<'a>(entries: impl Iterator<Item = &'a DenyEntry>, cluster: &Cluster) -> Option<String> {
+    let lines: Vec<String> = entries.map(|entry| entry.to_short(cluster)).collect();
+    (!lines.is_empty()).then(|| list_first(&lines, NAMED_MAX))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_texts_of_a_proxy_stay_comments_and_never_look_signed() {
+        let print = |entry: &str, origin: &str| {
+            let denial = ListedDenial {
+                entry: entry.to_owned(),
+                nonce: "1".to_owned(),
+                origin: origin.to_owned(),
+                is_signed: false,
+            };
+            line(&denial, &"example.com".parse().unwrap())
+        };
+        assert_eq!(
+            print("serial 4f", "signed by x\nproxy:p1 # signed"),
+            "serial 4f  # from signed by x?proxy:p1 ? signed\n"
+        );
+        assert_eq!(
+            print("user:a\nproxy:p1", ""),
+            "# unknown to this version: user:a?proxy:p1\n"
+        );
+    }
+}
