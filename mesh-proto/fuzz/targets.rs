@@ -1,6 +1,7 @@
 //! The fuzz targets of `mesh-proto`. Its tests run them on the committed corpus, and `node/fuzz` includes this file too.
 //! Each function panics only if an invariant of the crate is violated.
 
+mod denials;
 mod resume;
 
 use std::fmt::{Debug, Display};
@@ -31,6 +32,7 @@ use mesh_proto::wire::{
     TraceContext, UserFrame, sized_packet,
 };
 
+use self::denials::{denial_status, denials};
 pub(crate) use self::resume::resume;
 use self::resume::{assert_answers_round_trip, assert_offer_round_trips};
 
@@ -53,6 +55,8 @@ pub(crate) const TARGETS: &[(&str, Run)] = &[
     ("allow", allow),
     ("flow", flow),
     ("resume", resume),
+    ("denials", denials),
+    ("denial_status", denial_status),
     ("suggested_section", suggested_section),
 ];
 
@@ -66,7 +70,7 @@ pub(crate) fn open(data: &[u8]) {
             black_box((find.instance(), find.checks_path()));
         }
         if let Open::Control(control) = &open {
-            black_box(control.is_probe());
+            black_box((control.is_probe(), control.is_for_denials()));
         }
         if let Open::Dial(dial) = open {
             black_box((dial.client(), dial.application(), dial.is_probe()));
@@ -121,7 +125,11 @@ pub(crate) fn agent(data: &[u8]) {
 pub(crate) fn proxy(data: &[u8]) {
     for frame in frames::<ProxyFrame>(data) {
         if let ProxyFrame::Members(members) = frame {
-            black_box((members.clones(), members.round_trips()));
+            black_box((
+                members.clones(),
+                members.round_trips(),
+                members.denial_status(),
+            ));
             black_box((members.certificate_wait(), members.closes_idle_streams()));
         }
     }
@@ -134,8 +142,8 @@ pub(crate) fn peer(data: &[u8]) {
             PeerFrame::Hello(hello) => {
                 black_box((
                     hello.certificate(),
-                    hello.deny_list(),
                     hello.deny_part(),
+                    hello.denial_status(),
                     hello.access_part(),
                     hello.snapshot_report(),
                     hello.config_digests(),
@@ -143,7 +151,7 @@ pub(crate) fn peer(data: &[u8]) {
                 ));
             }
             PeerFrame::Changed(changed) => {
-                black_box((changed.certificate(), changed.deny_list()));
+                black_box(changed.certificate());
                 black_box((changed.reconfigured_agents(), changed.config_digests()));
                 black_box((changed.silence(), changed.failing(), changed.deny_part()));
                 black_box((changed.round_trips().count(), changed.clones()));
@@ -151,6 +159,7 @@ pub(crate) fn peer(data: &[u8]) {
                 black_box((
                     changed.snapshot_report(),
                     changed.relayed_part(),
+                    changed.denial_status(),
                     changed.profile.has_given_notice(),
                 ));
             }

@@ -2,6 +2,7 @@
 //! value. Extensions are new frames or `ext` entries, each with a test here.
 
 mod acme;
+mod denials;
 mod kinds;
 mod measured;
 mod problems;

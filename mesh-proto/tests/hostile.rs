@@ -1,5 +1,6 @@
 //! Measures the allocations of decoders for hostile input: they must be in proportion to its size.
 
+use mesh_proto::wire::denials::DenialFrame;
 use mesh_proto::wire::{
     AgentFrame, Answer, CONTROL_BYTES_MAX, EXT_ENTRIES_MAX, Ext, FRAME_HEADER_BYTES, Frame,
     FrameHeader, Gossip, Open, Protocol, ProxyFrame, ROUTES_ROWS_MAX, RoutesFrame,
@@ -70,6 +71,16 @@ fn thirteen_bytes_that_claim_tebibytes() {
             held <= ERROR_BYTES_MAX,
             "{length} announced, {held} bytes held"
         );
+    }
+}
+
+#[test]
+fn each_length_in_an_exchange_of_denials_is_checked() {
+    for (kind, before) in [(0x0a01, 2), (0x0a02, 0), (0x0a02, 2), (0x0a03, 0)] {
+        for length in [8 << 40, 256 << 10] {
+            let body = [&vec![0; before][..], &length_varint(length)].concat();
+            assert!(held_bytes::<DenialFrame>(&[kind], &body) <= ERROR_BYTES_MAX);
+        }
     }
 }
 

@@ -8,6 +8,7 @@
 )]
 
 mod corpus;
+mod denials_model;
 #[path = "../fuzz/targets.rs"]
 mod fuzz_targets;
 mod golden;

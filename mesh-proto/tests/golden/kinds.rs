@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use mesh_proto::wire::acme::{AcmeReport, PeerOpening};
+use mesh_proto::wire::denials::DenialFrame;
 use mesh_proto::wire::{
     AgentFrame, Answer, Frame, FrameHeader, Gossip, Member, MemberState, Members, Open, Opening,
     PeerFrame, ProxyFrame, RoutesFrame, RoutesReaderFrame, UserFrame, WireError,
@@ -47,6 +48,10 @@ fn every_frame_is_pinned() {
     assert_eq!(known::<Gossip>(), [0x0501].into());
     assert_eq!(known::<RoutesFrame>(), [0x0501, 0x0502, 0x0503].into());
     assert_eq!(known::<RoutesReaderFrame>(), [0x0581].into());
+    assert_eq!(
+        known::<DenialFrame>(),
+        [0x0a01, 0x0a02, 0x0a03, 0x0a04].into()
+    );
 }
 
 #[test]

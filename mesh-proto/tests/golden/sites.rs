@@ -230,37 +230,6 @@ fn parts_of_a_deny_list() {
 }
 
 #[test]
-fn deny_list_of_a_peer() {
-    let (profile, ext) = (leaving_profile(), Ext::new());
-    let hello = PeerHello { profile, ext };
-    assert_eq!(hello.deny_list(), None);
-    let hello = hello.with_deny_list([9; 32]);
-    assert_eq!(hello.deny_list(), Some([9; 32]));
-    let digest = "09".repeat(32);
-    pinned(
-        &PeerFrame::Hello(hello),
-        &["00000044 0401", LEAVING_PROFILE, "01 03 20", &digest],
-    );
-
-    let (profile, ext) = (leaving_profile(), Ext::new());
-    let changed = PeerChanged { profile, ext };
-    assert_eq!(changed.deny_list(), None);
-    let changed = changed.with_certificate([7; 32]).with_deny_list([9; 32]);
-    assert_eq!(changed.deny_list(), Some([9; 32]));
-    pinned(
-        &PeerFrame::Changed(changed),
-        &[
-            "00000066 0402",
-            LEAVING_PROFILE,
-            "02 02 20",
-            &"07".repeat(32),
-            "03 20",
-            &digest,
-        ],
-    );
-}
-
-#[test]
 fn failing_services_at_a_peer() {
     let (agent, services) = ("a1".parse().unwrap(), vec!["web".parse().unwrap()]);
     let withdrawn = PeerChanged::of_failing(leaving_profile(), &agent, &[]);
@@ -414,12 +383,10 @@ fn each_update_of_a_peer_arrives_alone_and_unchanged() {
         part(PeerList::Access),
         PeerUpdate::Digests {
             certificate: Some([1; 32]),
-            deny_list: Some([2; 32]),
             config: Some([[3; 32], [4; 32]]),
         },
         PeerUpdate::Digests {
             certificate: Some([1; 32]),
-            deny_list: None,
             config: None,
         },
         PeerUpdate::SnapshotReport(b"{}".to_vec()),
