@@ -16,7 +16,7 @@ fn run_weeks(name: &str, follows: bool) -> Result {
         let files = Files::new()?;
         run_seeded(name, seed, async |world| {
             let pki = world.pki().clone();
-            let running = week::first_proxies(seed, follows);
+            let running = week::first_proxies(seed);
             let mut hosts = Hosts::start_first(world, &files, follows, running).await?;
             week::run(&mut hosts, &files, pki.authority(), seed, follows, STEPS).await
         })

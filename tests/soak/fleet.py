@@ -45,6 +45,8 @@ class Fleet:
         self.write_files()
         # The server of the file system under each proxy's state directory.
         self.disks = {name: mount_disk(name) for name in ALL_PROXIES}
+        # The proxy whose disk hangs.
+        self.hung = None
 
     def write_files(self):
         run("faketime", "-f", "-2d", self.released, "certs", "init", "--cluster", "example.com")
@@ -129,10 +131,12 @@ class Fleet:
     @contextmanager
     def hung_disk(self, name):
         self.disks[name].send_signal(signal.SIGSTOP)
+        self.hung = name
         try:
             yield
         finally:
             self.disks[name].send_signal(signal.SIGCONT)
+            self.hung = None
 
     def rewrite(self, name, file, old, new):
         """Changes a file of a node, and waits until the node has applied it."""

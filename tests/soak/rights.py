@@ -1,9 +1,11 @@
 """Takes rights away, and gives them back."""
 
+import json
+import re
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
-from time import monotonic
+from time import gmtime, monotonic, strftime
 
 import source
 import wiki
@@ -21,6 +23,7 @@ EDITS = [
 ]
 USER_RIGHTS = {user: f"the right of {user}" for user in ("bob", "carol", "dave")}
 RIGHTS = {*USER_RIGHTS.values(), "the token", "the legacy service", wiki.RIGHT}
+CAROLS_ENTRY = "user:carol"
 
 
 def clients(fleet):
@@ -36,22 +39,25 @@ def clients(fleet):
 def removed(soak):
     fleet = soak.fleet
     with soak.fault("rights are removed", *RIGHTS) as fault:
-        remove(fleet)
+        # A line that was lifted once does not spread again, so each round has its own.
+        daves_entry = strftime("user:dave issued-before %Y-%m-%dT%H:%M:%SZ", gmtime())
+        remove(fleet, daves_entry)
         confirmed = monotonic()
         try:
             yield
             until_tried(soak)
         finally:
             fault.forbidden = confirmed, monotonic()
-        give_back(fleet)
+        give_back(fleet, daves_entry)
 
 
-def remove(fleet):
+def remove(fleet, daves_entry):
     for file, granted, withdrawn in EDITS:
         source.change(fleet, file, granted, withdrawn)
-    source.change(fleet, "denied", "", "user:dave\n")
+    fleet.rewrite(source.SOURCE, "denied", "", daves_entry)
     fleet.rewrite("db", "node.toml", LEGACY_SERVICE, REMOVED)
-    run(fleet.binaries["alice"], "certs", "deny", "user:carol", "--identity", "alice/alice.join")
+    certs_deny(fleet, CAROLS_ENTRY)
+    until_denied(fleet, 2)
 
 
 def until_tried(soak):
@@ -60,16 +66,37 @@ def until_tried(soak):
     until("all removed rights are tried", lambda: all(client.attempts[-1].began > since for client in affected))
 
 
-def give_back(fleet):
+def give_back(fleet, daves_entry):
     for file, granted, withdrawn in EDITS:
         source.change(fleet, file, withdrawn, granted)
     fleet.rewrite("db", "node.toml", REMOVED, LEGACY_SERVICE)
-    source.change(fleet, "denied", Path(source.SOURCE, "denied").read_text(), "")
-    # `mesh certs deny` has written to each list. A follower logs no reload while the source still has the entry.
-    for name in *source.FOLLOWERS, "signer":
-        fleet.rewrite(name, "denied", "user:carol", "")
+    # The backup of the source lacks the line. Neither its loss nor its deletion lifts the denial.
+    if Path(source.SOURCE, "denied").read_text():
+        fleet.rewrite(source.SOURCE, "denied", daves_entry, "")
+    until_denied(fleet, 2)
+    certs_deny(fleet, "--remove", "-", "--dir", "certs", input=f"{CAROLS_ENTRY}\n{daves_entry}\n")
+    until_denied(fleet, 0)
     # A forward may end when its user is denied.
     for name in "carol", "dave":
         fleet.processes[name].kill()
         fleet.processes[name].wait()
         fleet.start_process(name)
+
+
+def certs_deny(fleet, *arguments, **options):
+    """Runs `mesh certs deny`, which may fail only because a proxy with a hung disk cannot save the change."""
+    try:
+        run(fleet.binaries["alice"], "certs", "deny", *arguments, "--identity", "alice/alice.join", **options)
+    except RuntimeError as error:
+        if set(re.findall(r"not (?:saved|confirmed) at (\w+):", str(error))) != {fleet.hung}:
+            raise
+
+
+def until_denied(fleet, count):
+    """Waits until the deny list of each proxy has `count` entries."""
+
+    def has_count(proxy):
+        body = fleet.admin(proxy, "/api/v1/deny/list")
+        return body and len(json.loads(body)["denials"]) == count
+
+    until(f"each proxy denies {count} users", lambda: all(map(has_count, PROXIES)))

@@ -28,7 +28,7 @@ def start_following(soak):
 
 
 def change(fleet, file, old, new):
-    """Changes a file at the source alone, and waits until all proxies have applied it."""
+    """Changes a shared file at the source alone, and waits until all proxies have applied it."""
     number = state(fleet)["number"]
     fleet.rewrite(SOURCE, file, old, new)
     until(f"{SOURCE} publishes {file}", lambda: state(fleet)["number"] > number)

@@ -15,7 +15,7 @@ use mesh_harness::netns::Namespace;
 use mesh_harness::programs::{self, Finished, run, run_fed};
 use mesh_harness::week::files::{Files, read_tree, write, write_tree};
 use mesh_harness::week::{
-    self, Change, Denial, Driver, FIRST, INGRESS, PROXIES, Password, name, site_name,
+    self, Change, Driver, FIRST, INGRESS, PROXIES, Password, name, site_name,
 };
 use mesh_harness::{Result, sim};
 use serde_json::Value;
@@ -53,7 +53,6 @@ async fn run_weeks(follows: bool) -> Result {
             hosts: Vec::new(),
             switch: Namespace::new("switch")?,
             passwords: Vec::new(),
-            removals: Vec::new(),
         };
         hosts
             .switch
@@ -61,12 +60,16 @@ async fn run_weeks(follows: bool) -> Result {
         for proxy in 0..PROXIES {
             hosts.add_host(proxy)?;
             hosts.install(proxy)?;
-            if proxy < week::first_proxies(seed, follows) {
+            if proxy < week::first_proxies(seed) {
                 hosts.start(proxy).await?;
             }
         }
         let authority = Authority::load(&files.host(FIRST).join("signer"))?;
         week::run(&mut hosts, &files, &authority, seed, follows, STEPS).await?;
+        for proxy in 0..PROXIES {
+            let lines = fs::read_to_string(files.state(proxy).join("denied.txt"))?;
+            ensure!(!lines.contains("user:"), "a node has written {lines}");
+        }
     }
     Ok(())
 }
@@ -96,8 +99,6 @@ struct Hosts<'a> {
     switch: Namespace,
     /// By person.
     passwords: Vec<String>,
-    /// The lines that `mesh setup user --remove` has added to the deny list.
-    removals: Vec<String>,
 }
 
 impl Hosts<'_> {
@@ -145,7 +146,7 @@ impl Hosts<'_> {
             )?;
             let origin = match self.follows {
                 true => "--follow proxy-1",
-                false => "--shared proxy-1/shared --deny proxy-1/state/proxy-1/denied.txt",
+                false => "--shared proxy-1/shared",
             };
             self.must(
                 proxy,
@@ -182,13 +183,20 @@ impl Hosts<'_> {
         Ok(self.mesh(proxy, line)?.must()?.text())
     }
 
-    /// Runs a command that exits with 1 if a proxy lacks its entry, or has not saved it.
+    /// The file that fills a disk.
+    fn filler(&self, proxy: usize) -> PathBuf {
+        self.files.state(proxy).join(".filler")
+    }
+
+    /// Runs a command that exits with 1 if a proxy cannot save its entry.
     fn revoke(&self, proxy: usize, line: &str) -> Result {
         let finished = self.mesh(proxy, line)?;
-        if !["not denied at", "a restart would lose it"]
-            .iter()
-            .any(|it| finished.stderr.contains(it))
-        {
+        let mut full = (0..PROXIES).filter(|proxy| self.filler(*proxy).exists());
+        if !full.any(|proxy| {
+            finished
+                .stderr
+                .contains(&format!("not saved at {}", name(proxy)))
+        }) {
             finished.must()?;
         }
         Ok(())
@@ -231,10 +239,7 @@ impl Driver for Hosts<'_> {
             Change::RemovePassword(it) => password(it) + " --remove",
             Change::AddUser(user) => format!("user u{user} {destination}"),
             Change::RemoveUser(user) => {
-                self.revoke(FIRST, &format!("setup user u{user} --remove --dir proxy-1"))?;
-                let list = fs::read_to_string(self.files.state(FIRST).join("denied.txt"))?;
-                self.removals.extend(list.lines().map(str::to_owned));
-                return Ok(());
+                return self.revoke(FIRST, &format!("setup user u{user} --remove --dir proxy-1"));
             }
         };
         let output = self.must(FIRST, &format!("setup {arguments} --dir proxy-1"))?;
@@ -254,19 +259,7 @@ impl Driver for Hosts<'_> {
         Ok(())
     }
 
-    async fn deny(&mut self, proxy: usize, denial: Denial) -> Result {
-        let entry = match denial {
-            Denial::Name(user) => format!("user:u{user}"),
-            Denial::Employee(number) => format!("user:sso-e{number}"),
-            Denial::Certificates(user) => {
-                let start = format!("user:u{user} issued-before");
-                self.removals
-                    .iter()
-                    .find(|it| it.starts_with(&start))
-                    .context("the removal has added no entry")?
-                    .clone()
-            }
-        };
+    async fn deny(&mut self, proxy: usize, entry: &str) -> Result {
         self.revoke(proxy, &format!("certs deny {entry}"))
     }
 
@@ -337,7 +330,7 @@ impl Driver for Hosts<'_> {
     }
 
     fn set_full(&mut self, proxy: usize, is_full: bool) -> Result {
-        let filler = self.files.state(proxy).join(".filler");
+        let filler = self.filler(proxy);
         match is_full {
             true => ensure!(
                 fs::write(filler, vec![0; 2 << 20]).is_err(),

@@ -1,14 +1,15 @@
 //! An operator's week: 16 random steps on three proxies, and then the repair of their faults.
 //!
 //! The steps add and remove users, passwords, sites and grants, change a site's `auth.sso`, and deny users and people
-//! with tickets. They also stop, kill, partition and restore proxies, make typos, and fill disks. With `proxy.follow`,
-//! they restore the source at another address, and with an odd seed add the third proxy later. Without it, the operator
-//! copies the files, and sometimes forgets a proxy.
+//! with tickets at any one proxy. They also stop, kill, partition and restore proxies, make typos, fill disks, and with an
+//! odd seed add the third proxy later. With `proxy.follow`, they restore the source at another address. Without it, the
+//! operator copies the files, and sometimes forgets a proxy. Denials spread by themselves in both cases.
 //!
 //! After each step, every principal tries every proxy, and a model decides:
 //!
 //! - A proxy that all changes have reached admits exactly those who should get in.
 //! - A proxy that a removal has reached enforces it, also while it starts and whatever its status is.
+//! - A denial reaches every proxy that is connected to one that has it. A starting proxy waits for it.
 //! - If any other proxy answers wrongly, the status of the mesh names it. If its connected peers are just as wrong, the
 //!   status may name the proxy that holds the change back.
 //! - When all faults are repaired, the status is ok.
@@ -56,7 +57,7 @@ use self::files::{Files, Tree, read_tree, write, write_tree};
 use self::model::{Attempt, Model};
 use self::sso::{EMPLOYEES, LOGIN_SITE, SSO_SITES};
 use self::steps::Step;
-pub use self::steps::{Change, Denial, Password, first_proxies};
+pub use self::steps::{Change, Password, first_proxies};
 use self::verdict::{Answers, Observation, check_refusals};
 use crate::Result;
 
@@ -87,8 +88,8 @@ pub trait Driver {
     fn password(&self, person: usize) -> String;
     /// Does what `mesh setup` does at the first proxy.
     async fn change(&mut self, change: Change) -> Result;
-    /// Sends an entry to one proxy, which may be unable to save it.
-    async fn deny(&mut self, proxy: usize, denial: Denial) -> Result;
+    /// Sends an entry of the deny list to one proxy. A proxy with a full disk cannot save it.
+    async fn deny(&mut self, proxy: usize, entry: &str) -> Result;
     /// Does what `mesh config recover` does at the source, with `--from` or else `--keep`.
     async fn recover(&mut self, from: Option<usize>) -> Result;
     /// Starts a proxy, and does not wait until it is ready.
@@ -146,7 +147,7 @@ pub async fn run(
     let mut week = Week {
         driver,
         files,
-        model: Model::new(follows, first_proxies(seed, follows)),
+        model: Model::new(follows, first_proxies(seed)),
         tickets,
         newest: Tree::new(),
         backups: Default::default(),
@@ -177,7 +178,7 @@ impl<D: Driver> Week<'_, D> {
         for &step in group {
             self.perform(step).await?;
             self.model.apply(step);
-            if let Step::Start(proxy) | Step::Restore(proxy) | Step::AddFollower(proxy) = step {
+            if let Step::Start(proxy) | Step::Restore(proxy) | Step::AddProxy(proxy) = step {
                 check_refusals(&self.model, proxy, &self.answers(proxy).await?)
                     .context("while it starts")?;
             }
@@ -226,21 +227,8 @@ impl<D: Driver> Week<'_, D> {
                 )?;
             }
             Step::SsoSite { site, .. } => fs::remove_file(files.site(site, "toml"))?,
-            Step::Deny { denial, at } => {
-                for proxy in model.linked(at) {
-                    self.driver.deny(proxy, denial).await?;
-                }
-            }
-            Step::Update(proxy) => {
-                write_tree(&files.shared(proxy), &self.newest)?;
-                for denial in model
-                    .intent
-                    .denials
-                    .difference(&model.hosts[proxy].in_force.denials)
-                {
-                    self.driver.deny(proxy, *denial).await?;
-                }
-            }
+            Step::Deny { denial, at } => self.driver.deny(at, &denial.entry()).await?,
+            Step::Update(proxy) => write_tree(&files.shared(proxy), &self.newest)?,
             Step::Stop(proxy) => self.driver.stop(proxy).await?,
             Step::Kill(proxy) => self.driver.kill(proxy),
             Step::Start(proxy) => self.driver.start(proxy).await?,
@@ -274,7 +262,10 @@ impl<D: Driver> Week<'_, D> {
                 self.restore(FIRST, true).await?;
             }
             Step::NameNewAddress(proxy) => self.driver.name_new_address(proxy)?,
-            Step::AddFollower(proxy) => {
+            Step::AddProxy(proxy) => {
+                if !model.follows {
+                    write_tree(&files.shared(proxy), &self.newest)?;
+                }
                 if model.has_moved {
                     self.driver.name_new_address(proxy)?;
                 }
@@ -377,7 +368,7 @@ fn settle_seconds(step: Step) -> u64 {
         | Step::Start(_)
         | Step::Restore(_)
         | Step::MoveSource
-        | Step::AddFollower(_)
+        | Step::AddProxy(_)
         | Step::Partition(..) => 15,
         // Failed writes are repeated within a minute.
         Step::FullDisk(_, false) => 62,

@@ -6,16 +6,14 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context as _, Error};
+use anyhow::{Context as _, Error, ensure};
 use certs::{Credentials, Kind, format_utc};
 use mesh_config::snapshot::SavedSnapshot;
 use mesh_config::{AuthFiles, Sources, resolve};
 use mesh_harness::Result;
 use mesh_harness::sim::{HostId, Service, World};
 use mesh_harness::week::files::{Files, Tree, read_tree, write, write_tree};
-use mesh_harness::week::{
-    Change, Denial, Driver, FIRST, INGRESS, PROXIES, Password, name, site_name,
-};
+use mesh_harness::week::{Change, Driver, FIRST, INGRESS, PROXIES, Password, name, site_name};
 use mesh_proxy::{Caller, ProxyReporter, Reader, View};
 use node::app::{self, Bound, Parts, Runtimes};
 use node::random::Random;
@@ -102,14 +100,14 @@ impl<'a> Hosts<'a> {
 
     fn install(&self, proxy: usize, follows: bool) -> Result {
         let (files, name, address) = (self.files, name(proxy), self.address(proxy));
-        write(&files.state(proxy).join("denied.txt"), "")?;
+        fs::create_dir_all(files.state(proxy))?;
         self.world
             .pki()
             .write(&files.host(proxy), Kind::Proxy, &name)?;
         let peers = Vec::from_iter((0..proxy).map(|it| self.address(it).to_string()));
         let mut config = format!(
             "role = 'proxy'\nquic = {{ listen = '0.0.0.0:7443', advertise = '{address}', mtu_max = 1472, streams_max = 64 }}\n\
-             tls = {{ ca = 'ca.pem', cert = '{name}.pem', key = '{name}.key', deny = 'state/{name}/denied.txt' }}\n\
+             tls = {{ ca = 'ca.pem', cert = '{name}.pem', key = '{name}.key' }}\n\
              proxy.state_dir = 'state/{name}'\nproxy.peers = {peers:?}\nproxy.allow = {:?}\n",
             self.targets
         );
@@ -169,12 +167,8 @@ impl<'a> Hosts<'a> {
         } else {
             Tree::new()
         };
-        for file in [
-            self.files.config(proxy),
-            self.files.state(proxy).join("denied.txt"),
-        ] {
-            tree.insert(file.clone(), fs::read(file)?);
-        }
+        let config = self.files.config(proxy);
+        tree.insert(config.clone(), fs::read(config)?);
         Ok(tree)
     }
 
@@ -268,24 +262,18 @@ impl Driver for Hosts<'_> {
             }
             Change::RemoveUser(user) => {
                 fs::remove_file(self.user_file(user))?;
-                self.deny(FIRST, Denial::Certificates(user)).await
+                let entry = format!("user:u{user} issued-before {}", self.removal_time);
+                self.deny(FIRST, &entry).await
             }
         }
     }
 
-    async fn deny(&mut self, proxy: usize, denial: Denial) -> Result {
-        let entry = match denial {
-            Denial::Name(user) => format!("user:u{user}"),
-            Denial::Employee(number) => format!("user:sso-e{number}"),
-            Denial::Certificates(user) => {
-                format!("user:u{user} issued-before {}", self.removal_time)
-            }
-        };
-        // The answer would wait for the reload, which happens only in `wait`.
-        match timeout(PATIENCE, self.reporter(proxy)?.deny(&[entry], Vec::new(), "the operator")).await {
-            Ok(Err(error)) if !self.hosts[proxy].is_full => Err(error.into()),
-            Ok(_) | Err(_) => Ok(()),
-        }
+    async fn deny(&mut self, proxy: usize, entry: &str) -> Result {
+        let reporter = self.reporter(proxy)?;
+        let entries = [entry.to_owned()];
+        let saved = reporter.deny(&entries, Vec::new(), "the operator").await;
+        ensure!(saved.is_err() == self.hosts[proxy].is_full, "{saved:?}");
+        Ok(())
     }
 
     async fn recover(&mut self, from: Option<usize>) -> Result {
@@ -375,11 +363,8 @@ impl Driver for Hosts<'_> {
     }
 
     async fn wait(&mut self, time: Duration) -> Result {
-        // The second reload finds the denials that the proxies have saved meanwhile.
-        for _ in 0..2 {
-            (0..PROXIES).try_for_each(|it| self.reload_if_changed(it))?;
-            sleep(time / 2).await;
-        }
+        (0..PROXIES).try_for_each(|proxy| self.reload_if_changed(proxy))?;
+        sleep(time).await;
         Ok(())
     }
 

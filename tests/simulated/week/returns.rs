@@ -33,7 +33,6 @@ fn followers_reach_a_source_that_returns_without_its_state() -> Result {
             for seconds in [0, 0, 1, 1, 2, 2, 7, 31, 700] {
                 hosts.kill(FIRST);
                 fs::remove_dir_all(files.state(FIRST))?;
-                write(&files.state(FIRST).join("denied.txt"), "")?;
                 hosts.wait(seconds * SECOND).await?;
                 start_source(&mut hosts).await?;
             }

@@ -41,7 +41,7 @@ impl Files {
         self.host(proxy).join("shared")
     }
 
-    /// The state directory, which also has `denied.txt`.
+    /// The state directory, which has the deny list in `denials.json`.
     pub fn state(&self, proxy: usize) -> PathBuf {
         self.host(proxy).join("state").join(name(proxy))
     }

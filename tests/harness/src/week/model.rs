@@ -50,7 +50,7 @@ pub(super) struct Knowledge {
     rules: Rules,
     /// The number of the step that has put `rules` in force.
     version: usize,
-    pub(super) denials: BTreeSet<Denial>,
+    denials: BTreeSet<Denial>,
     /// The current and the former sites.
     pub(super) sites_ever: BTreeSet<usize>,
 }
@@ -61,13 +61,10 @@ impl Knowledge {
     }
 
     fn denies(&self, attempt: Attempt) -> bool {
-        let has = |denial| self.denials.contains(&denial);
         match attempt {
             Attempt::Visit { .. } => false,
-            Attempt::Ticket { employee, .. } => has(Denial::Employee(employee)),
-            Attempt::Dial { user, .. } => {
-                has(Denial::Name(user)) || has(Denial::Certificates(user))
-            }
+            Attempt::Ticket { employee, .. } => self.denials.contains(&Denial::Employee(employee)),
+            Attempt::Dial { user, .. } => self.denials.contains(&Denial::User(user)),
         }
     }
 }
@@ -201,23 +198,13 @@ impl Model {
         let own = &self.hosts[proxy].in_force;
         let is_refused_by = |peer: usize| {
             let known = &self.hosts[peer].in_force;
-            known.denies(attempt) || known.version > own.version && !known.admits(attempt)
+            known.version > own.version && !known.rules.permit(attempt)
         };
         let is_permitted = own.rules.permit(attempt)
             || self.may_take_restored(proxy) && self.hosts[FIRST].in_force.rules.permit(attempt);
         !is_permitted
             || own.denies(attempt)
             || self.follows && proxy == FIRST && self.linked(proxy).any(is_refused_by)
-            || self.is_relayed(proxy, attempt)
-    }
-
-    /// Whether a source that publishes can pass a denial of one follower on to this one.
-    fn is_relayed(&self, proxy: usize, attempt: Attempt) -> bool {
-        let denies = |peer: usize| self.hosts[peer].in_force.denies(attempt);
-        self.follows
-            && !self.may_be_behind
-            && self.are_linked(FIRST, proxy)
-            && self.linked(FIRST).any(denies)
     }
 
     /// Whether an operator can take the step, and it has an effect.
@@ -236,9 +223,7 @@ impl Model {
                             rules.sites.contains_key(&site)
                         }
                         Change::AddUser(_) => true,
-                        Change::RemoveUser(user) => {
-                            rules.grants.contains(&(user, 0)) && !first.is_full
-                        }
+                        Change::RemoveUser(user) => rules.grants.contains(&(user, 0)),
                     }
             }
             Step::Grant { user, exists } => can_edit && rules.grants.contains(&(user, 1)) != exists,
@@ -250,12 +235,10 @@ impl Model {
             }
             Step::Update(proxy) => {
                 let host = &self.hosts[proxy];
-                !host.is_stopped
-                    && (host.files != *rules || host.in_force.denials != self.intent.denials)
-                    && (!self.follows || proxy == FIRST && !self.may_be_behind)
+                !self.follows && !host.is_stopped && host.files != *rules
             }
             Step::Stop(proxy) | Step::Kill(proxy) => !self.hosts[proxy].is_stopped,
-            Step::AddFollower(proxy) => {
+            Step::AddProxy(proxy) => {
                 self.hosts[proxy].is_new && !first.has_fault() && !self.may_be_behind
             }
             Step::Start(proxy)
@@ -321,23 +304,21 @@ impl Model {
                 audience: Some(it),
             } => drop(self.intent.rules.sso_sites.insert(site, it)),
             Step::SsoSite { site, .. } => drop(self.intent.rules.sso_sites.remove(&site)),
-            Step::Deny { denial, at } => {
-                for proxy in Vec::from_iter(self.linked(at)) {
-                    self.deny(proxy, denial);
-                }
-            }
-            Step::Update(proxy) => {
-                self.hosts[proxy].files = self.intent.rules.clone();
-                self.hosts[proxy].in_force.denials = self.intent.denials.clone();
-            }
+            Step::Deny { denial, at } => self.deny(at, denial),
+            Step::Update(proxy) => self.hosts[proxy].files = self.intent.rules.clone(),
             Step::Stop(proxy) | Step::Kill(proxy) => {
                 let host = &mut self.hosts[proxy];
                 (host.is_stopped, host.in_force) = (true, host.saved.clone());
                 self.may_be_behind |= self.follows && proxy == FIRST && host.is_full;
             }
-            Step::Start(proxy) | Step::AddFollower(proxy) => {
-                self.hosts[proxy].is_stopped = false;
-                self.hosts[proxy].is_new = false;
+            Step::Start(proxy) => self.hosts[proxy].is_stopped = false,
+            Step::AddProxy(proxy) => {
+                let host = &mut self.hosts[proxy];
+                host.is_stopped = false;
+                host.is_new = false;
+                if !self.follows {
+                    host.files = self.intent.rules.clone();
+                }
             }
             Step::Partition(proxy, begins) => self.hosts[proxy].is_cut_off = begins,
             Step::Typo(proxy, begins) => self.hosts[proxy].has_typo = begins,
@@ -409,7 +390,7 @@ impl Model {
             }
             Change::RemoveUser(user) => {
                 grants.remove(&(user, 0));
-                self.deny(FIRST, Denial::Certificates(user));
+                self.deny(FIRST, Denial::User(user));
             }
         }
     }
@@ -422,12 +403,14 @@ impl Model {
     fn settle(&mut self) {
         self.steps += 1;
         for proxy in Vec::from_iter(self.running()) {
+            let lists = self
+                .linked(proxy)
+                .map(|peer| &self.hosts[peer].in_force.denials);
+            self.hosts[proxy].in_force.denials = lists.flatten().copied().collect();
             if proxy == FIRST || !self.follows {
                 self.hosts[proxy].reload(self.steps);
             } else if self.are_linked(FIRST, proxy) && !self.may_be_behind {
-                let mut known = self.hosts[FIRST].in_force.clone();
-                known.denials.extend(&self.hosts[proxy].in_force.denials);
-                self.hosts[proxy].in_force = known;
+                self.hosts[proxy].in_force = self.hosts[FIRST].in_force.clone();
             }
             let host = &mut self.hosts[proxy];
             if !host.is_full {

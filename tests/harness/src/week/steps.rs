@@ -23,7 +23,7 @@ pub enum Change {
     RemovePassword(Password),
     /// Issues a certificate, and grants the first target.
     AddUser(usize),
-    /// Removes that grant, and adds [`Denial::Certificates`].
+    /// Removes that grant, and denies the user's certificates.
     RemoveUser(usize),
 }
 
@@ -36,15 +36,20 @@ pub struct Password {
     pub person: usize,
 }
 
-/// An entry of a deny list, with the number of its user.
+/// The number of a denied principal. No user gets a second certificate, so the kind of the entry makes no difference.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Denial {
-    /// The entry `user:NAME`.
-    Name(usize),
-    /// The entry with `issued-before` that the removal of the user has made.
-    Certificates(usize),
-    /// The entry `user:sso-eNUMBER`.
+pub(super) enum Denial {
+    User(usize),
     Employee(usize),
+}
+
+impl Denial {
+    pub(super) fn entry(self) -> String {
+        match self {
+            Self::User(user) => format!("user:u{user}"),
+            Self::Employee(employee) => format!("user:sso-e{employee}"),
+        }
+    }
 }
 
 /// A bare number is the index of a proxy, and a `bool` begins or ends a fault.
@@ -61,12 +66,12 @@ pub(super) enum Step {
         site: usize,
         audience: Option<Audience>,
     },
-    /// Reaches the proxies that are connected to `at`.
+    /// Sends a denial to the proxy `at` alone.
     Deny {
         denial: Denial,
         at: usize,
     },
-    /// Gives a proxy the files and the denials that it has missed.
+    /// Gives a proxy without `follow` the files that it has missed.
     Update(usize),
     Stop(usize),
     Kill(usize),
@@ -83,8 +88,8 @@ pub(super) enum Step {
     MoveSource,
     /// Puts that address into `proxy.peers` of a follower.
     NameNewAddress(usize),
-    /// Starts a follower that has never run.
-    AddFollower(usize),
+    /// Starts a proxy that has never run. Without `follow`, it gets the newest files first.
+    AddProxy(usize),
     /// Gives a restored source the copy of a follower, or else the operator's own.
     Recover {
         from: Option<usize>,
@@ -103,8 +108,8 @@ impl Step {
         )
     }
 
-    fn added_follower(self) -> Option<usize> {
-        if let Self::AddFollower(proxy) = self {
+    fn added_proxy(self) -> Option<usize> {
+        if let Self::AddProxy(proxy) = self {
             Some(proxy)
         } else {
             None
@@ -112,20 +117,16 @@ impl Step {
     }
 }
 
-/// Returns the number of proxies that run from the beginning. With an odd seed, the last follower is added later.
-pub fn first_proxies(seed: u64, follows: bool) -> usize {
-    if follows && seed % 2 == 1 {
-        PROXIES - 1
-    } else {
-        PROXIES
-    }
+/// Returns the number of proxies that run from the beginning. With an odd seed, the last one is added later.
+pub fn first_proxies(seed: u64) -> usize {
+    if seed % 2 == 1 { PROXIES - 1 } else { PROXIES }
 }
 
 /// Returns the steps of a week in groups, each of which is followed by a check. The first group gives access, the second
 /// makes backups, `length` random ones follow, and the rest repairs all faults.
 pub(super) fn generate(seed: u64, follows: bool, length: usize) -> Vec<Vec<Step>> {
     let mut rng = StdRng::seed_from_u64(seed);
-    let mut model = Model::new(follows, first_proxies(seed, follows));
+    let mut model = Model::new(follows, first_proxies(seed));
     let updates = || (0..PROXIES).map(Step::Update);
     let password = |person| Change::AddPassword(Password { site: 0, person });
     let access = [
@@ -160,11 +161,11 @@ pub(super) fn generate(seed: u64, follows: bool, length: usize) -> Vec<Vec<Step>
                 updates().filter(|_| rng.random_bool(0.75)),
             ));
         }
-        let added = group.iter().find_map(|step| step.added_follower());
+        let added = group.iter().find_map(|step| step.added_proxy());
         groups.extend((!group.is_empty()).then_some(group));
         // A source is protected only by the followers that its backup knows.
-        if let Some(follower) = added {
-            groups.push(take(&mut model, [FIRST, follower].map(Step::Backup)));
+        if let Some(proxy) = added {
+            groups.push(take(&mut model, [FIRST, proxy].map(Step::Backup)));
         }
     }
     while let Some(step) = repairs(&model).choose(&mut rng) {
@@ -203,7 +204,7 @@ fn propose(model: &Model, rng: &mut StdRng) -> Option<Step> {
             exists: rng.random(),
         },
         15 => Step::Deny {
-            denial: Denial::Name(user),
+            denial: Denial::User(user),
             at: proxy,
         },
         16 => Step::Stop(proxy),
@@ -238,7 +239,7 @@ fn repairs(model: &Model) -> Vec<Step> {
         let from = (proxy != FIRST).then_some(proxy);
         [
             Step::Start(proxy),
-            Step::AddFollower(proxy),
+            Step::AddProxy(proxy),
             Step::NameNewAddress(proxy),
             Step::Partition(proxy, false),
             Step::Typo(proxy, false),
