@@ -29,6 +29,7 @@ mod certs;
 mod completions;
 mod config;
 mod default_state;
+mod deny;
 mod doctor;
 mod files;
 mod health;

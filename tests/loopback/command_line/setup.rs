@@ -184,6 +184,24 @@ fn the_first_host_replaces_only_revoked_keys() -> Result {
 }
 
 #[test]
+fn the_first_host_replaces_a_key_that_the_cluster_denies() -> Result {
+    let temporary = tempfile::tempdir()?;
+    let dir = temporary.path();
+    let line = cluster(free_port()?.port())? + " --replace";
+    expect(dir, &line, 0, "wrote")?;
+    let mut proxy = Process::start(dir, &["--config", "first/proxy-1.toml"])?;
+    proxy.wait_for_log("proxy started")?;
+    // The join file of the signer supplies the address.
+    let deny = "certs deny user:admin --dir first/signer";
+    expect(dir, deny, 0, "denied at proxy-1")?;
+    drop(proxy);
+    let output = expect(dir, &line, 0, "kept ")?;
+    let is_replaced = |line: &str| line.starts_with("replaced ") && line.contains("admin.join");
+    ensure!(output.lines().any(is_replaced), "{output}");
+    Ok(())
+}
+
+#[test]
 fn hosts_join_with_the_right_files() -> Result {
     let temporary = tempfile::tempdir()?;
     let dir = temporary.path();
@@ -268,8 +286,7 @@ fn hosts_join_with_the_right_files() -> Result {
         free_port()?,
         ports()?
     );
-    expect(dir, &format!("{proxy} --shared first/shared"), 2, "--deny")?;
-    let proxy = format!("{proxy} --deny first/state/proxy-1/denied.txt --shared");
+    let proxy = format!("{proxy} --shared");
     expect(dir, &format!("{proxy} first"), 2, "no access.toml")?;
     expect(
         dir,

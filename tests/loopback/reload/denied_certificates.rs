@@ -98,7 +98,7 @@ impl Operator {
 fn proxy(quic: SocketAddr, peer: SocketAddr) -> String {
     format!(
         "{DENY}[[grant]]\nwho = [\"user:admin\"]\nmay = [\"admin\"]\n{EVERYONE}\
-         [proxy]\npeers = [\"{peer}\"]\ndrain_notice = \"0s\"\ndrain_deadline = \"1h\"\n[quic]\nlisten = \"{quic}\"\n"
+         [proxy]\nstate_dir = \"state\"\npeers = [\"{peer}\"]\ndrain_notice = \"0s\"\ndrain_deadline = \"1h\"\n[quic]\nlisten = \"{quic}\"\n"
     )
 }
 
@@ -129,12 +129,7 @@ async fn a_stolen_identity_is_replaced_under_its_name() -> Result {
         format_utc(next_start + BACKDATED_SECS)
     );
     for _ in 0..2 {
-        operator.deny(
-            &entry,
-            &quic[0],
-            0,
-            "denied at p1, p2 and p3\nnote: no signer is connected",
-        )?;
+        operator.deny(&entry, &quic[0], 0, "denied at p1, p2 and p3\n")?;
     }
     connection.expect_reset().await?;
     let stolen = Arc::new(Credentials::load(
@@ -143,10 +138,7 @@ async fn a_stolen_identity_is_replaced_under_its_name() -> Result {
         &thief.path("node.key"),
     )?);
     for (node, address) in proxies.iter().zip(quic) {
-        assert_eq!(
-            fs::read_to_string(node.path(FILE))?,
-            format!("# stolen\n{entry}\n")
-        );
+        assert_eq!(fs::read_to_string(node.path(FILE))?, "# stolen");
         node.wait_for_metric("mesh_proxy_agents", 0.0).await?;
         let error = match quic::connect(address, &stolen, mesh_proto::wire::ALPN_AGENT).await {
             Ok(client) => client.connection.closed().await.to_string(),
@@ -196,8 +188,9 @@ async fn a_stolen_identity_is_replaced_under_its_name() -> Result {
 async fn deny_reports_what_it_could_not_do() -> Result {
     let operator = Operator::new()?;
     let [first, second, third] = [free_port()?, free_port()?, free_port()?];
-    let p1 = operator.start(Kind::Proxy, "p1", &proxy(first, first))?;
-    let _p2 = operator.start(Kind::Proxy, "p2", &proxy(second, first).replace(DENY, ""))?;
+    let _p1 = operator.start(Kind::Proxy, "p1", &proxy(first, first))?;
+    let without_state = proxy(second, first).replace("state_dir = \"state\"", "");
+    let _p2 = operator.start(Kind::Proxy, "p2", &without_state)?;
     let hidden = format!("advertise = [\"{first}\"]\npeer_advertise = \"{third}\"\n");
     let _p3 = operator.start(Kind::Proxy, "p3", &(proxy(third, first) + &hidden))?;
     operator.wait_for_peers(first, 2).await?;
@@ -224,25 +217,12 @@ async fn deny_reports_what_it_could_not_do() -> Result {
         2,
         "denies the certificate of --identity",
     )?;
-    assert_eq!(fs::read_to_string(p1.path(FILE))?, "# stolen");
 
-    let output = operator.deny(
-        "user:bob",
-        &first,
-        1,
-        "error: not denied at p2: tls.deny is not set",
-    )?;
-    ensure!(output.starts_with("denied at p1\n"), "{output}");
-    ensure!(
-        output.contains("not denied at p3: its address leads to p1"),
-        "{output}"
-    );
-    operator.deny(
-        "user:bob",
-        &format!("{first},{third}"),
-        1,
-        "denied at p1 and p3\n",
-    )?;
+    // The command does not need to reach p3.
+    let output = operator.deny("user:bob", &first, 1, "error: not saved at p2")?;
+    ensure!(output.starts_with("denied at p1 and p3\n"), "{output}");
+    let output = operator.deny("user:eve", &second, 1, "error: not saved at p2")?;
+    ensure!(output.starts_with("denied at p1 and p3\n"), "{output}");
     Ok(())
 }
 
@@ -341,17 +321,10 @@ async fn agents_and_peers_reject_the_certificate_of_a_proxy() -> Result {
     let mut a1 = operator.start(Kind::Agent, "a1", &sections)?;
     p1.wait_for_metric("mesh_proxy_agents", 1.0).await?;
     let entry = format!("serial {}", certificate(&p1)?.serial);
-    operator.run(
-        &[
-            "certs",
-            "deny",
-            &entry,
-            "--admin",
-            &format!("http://{admin}"),
-        ],
-        0,
-        "denied at a1",
-    )?;
+    let url = format!("http://{admin}");
+    let at_agent = ["certs", "deny", &entry, "--admin", &url];
+    operator.run(&at_agent, 1, "an agent takes only the denials of proxies")?;
+    a1.replace_file(FILE, &entry)?;
     a1.process.wait_for_log("rejected the proxy at")?;
     p1.wait_for_metric("mesh_proxy_agents", 0.0).await?;
 
@@ -362,7 +335,7 @@ async fn agents_and_peers_reject_the_certificate_of_a_proxy() -> Result {
     operator.wait_for_peers(second, 0).await
 }
 
-/// The proxy has no list, so only the signer can refuse.
+/// Only the signer has the entry, so the proxy cannot refuse in its place.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_signer_renews_no_denied_certificate() -> Result {
     let operator = Operator::new()?;
@@ -370,11 +343,7 @@ async fn the_signer_renews_no_denied_certificate() -> Result {
     let ingress = format!(
         "[[ingress]]\nkind = \"tcp\"\nlisten = \"{tcp}\"\nagent = \"signer\"\ntarget = \"service:renew\"\n"
     );
-    let _p1 = operator.start(
-        Kind::Proxy,
-        "p1",
-        &(proxy(quic, quic).replace(DENY, "") + &ingress),
-    )?;
+    let _p1 = operator.start(Kind::Proxy, "p1", &(proxy(quic, quic) + &ingress))?;
     let (dir, address) = (operator.fleet.dir(), &quic.to_string());
     let join = binary::must(
         dir,
@@ -412,7 +381,7 @@ async fn the_signer_renews_no_denied_certificate() -> Result {
     let advice = operator.deny(
         "user:alice issued-before 2000-01-01T00:00:00Z",
         &quic,
-        1,
+        0,
         "may have a renewed certificate",
     )?;
     ensure!(
@@ -423,20 +392,19 @@ async fn the_signer_renews_no_denied_certificate() -> Result {
     operator.run(&renew("signer.join"), 2, "renews its own join file")?;
     // The certificate has escaped that entry, but not the suggested one.
     operator.run(&renew("alice.pem"), 0, "renewed")?;
-    let advice = operator.deny("serial 4f", &quic, 1, "also deny")?;
+    let advice = operator.deny("serial 4f", &quic, 0, "also deny")?;
     let suggested = advice
         .split('"')
         .nth(1)
         .unwrap()
         .replace("KIND:NAME", "user:alice");
-    operator.deny(&suggested, &quic, 1, "denied at the signer")?;
+    signer.reloads_after(|| operator.fleet.write(FILE, &suggested))?;
     operator.run(&renew("alice.pem"), 1, "alice is denied by signer")?;
     operator.deny(
         "user:alice issued-before 2200-01-01T00:00:00Z",
         &quic,
-        1,
-        "denied at the signer\nnote: issue the replacement after 2200-01-01T00:00:00Z, because an earlier one is denied too\nerror: not denied at p1",
+        0,
+        "note: issue the replacement after 2200-01-01T00:00:00Z, because an earlier one is denied too\n",
     )?;
-    operator.run(&renew("alice.pem"), 1, "alice is denied by signer")?;
     operator.run(&renew("admin.pem"), 0, "renewed").map(drop)
 }

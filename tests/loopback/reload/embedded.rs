@@ -53,7 +53,8 @@ async fn a_loaded_config_keeps_its_restrictions_without_its_extensions() -> Resu
     ensure!(!is_accepted(quic, &first).await? && is_accepted(quic, &second).await?);
     ensure!(tokio::net::TcpStream::connect(quic).await.is_err());
     bound.reload(Ok(load(dir.path(), quic, &second)?.config))?;
-    ensure!(is_accepted(quic, &first).await? && !is_accepted(quic, &second).await?);
+    // Deleting a line lifts nothing.
+    ensure!(!is_accepted(quic, &first).await? && !is_accepted(quic, &second).await?);
     bound.shutdown().await;
 
     let quic = free_port()?;
@@ -84,8 +85,8 @@ async fn settings_have_the_denials_of_the_file_and_of_the_program() -> Result {
     ensure!(!is_accepted(quic, &bob).await?);
     let reloaded = bound.apply(load(dir.path(), quic, &second)?.into_settings())?;
     ensure!(reloaded.changed == ["tls.deny"], "{reloaded:?}");
-    ensure!(is_accepted(quic, &first).await? && !is_accepted(quic, &second).await?);
-    ensure!(is_accepted(quic, &bob).await?);
+    ensure!(!is_accepted(quic, &first).await? && !is_accepted(quic, &second).await?);
+    ensure!(!is_accepted(quic, &bob).await?);
     bound.shutdown().await;
 
     let quic = free_port()?;

@@ -79,6 +79,7 @@ async fn unreadable_deny_list_is_reported_and_the_previous_one_applies() -> Resu
     let pki = Pki::new("test.example.com")?;
     let [quic, http, listen] = [free_port()?, free_port()?, free_port()?];
     let sections = proxy(quic, http) + &admin(listen);
+    let sections = sections.replace("[proxy]", "[proxy]\nstate_dir = 'state'");
     let sections = format!("deny = \"denied.txt\"\n{sections}");
     let files = [("denied.txt", "agent:a1\n")];
     let mut p1 = Reloading::start(&pki, Kind::Proxy, "p1", &sections, &files)?;
@@ -108,7 +109,6 @@ async fn unreadable_deny_list_is_reported_and_the_previous_one_applies() -> Resu
 
     p1.replace_file("denied.txt", "")?;
     wait_for_problem(listen, None).await?;
-    p1.wait_for_metric("mesh_proxy_agents", 1.0).await?;
     a1.stop()?;
     p1.stop()
 }

@@ -189,12 +189,8 @@ async fn only_denials_apply_without_the_signal() -> Result {
     let mut p1 = Guarded::start("reload_on = \"signal\"").await?;
     p1.node
         .replace_file("conf.d/grants.toml", &grant("private"))?;
-    let request = ::http::Request::post("/api/v1/deny")
-        .header("content-type", "application/json")
-        .body(r#"{"entry":"agent:a1"}"#.into())?;
-    let mut admin = http::Client::connect(p1.admin.replace("http://", "").parse()?).await?;
-    let answer = admin.ask(request).await?;
-    ensure!(answer.status < 300, "{}", answer.text());
+    p1.node
+        .replace_file("denied.txt", "agent:old\nagent:a1\n")?;
     p1.node
         .process
         .wait_for_log("applied new entries of tls.deny")?;

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use anyhow::{Context as _, ensure};
+use anyhow::ensure;
 use mesh_harness::Result;
 use mesh_harness::binary::Process;
 use mesh_harness::ports::free_port;
@@ -29,32 +29,19 @@ fn set_up(dir: &Path) -> Result<(String, String)> {
 }
 
 #[test]
-fn the_printed_step_makes_a_running_agent_leave_the_revoked_proxy() -> Result {
+fn a_local_entry_makes_a_running_agent_leave_the_proxy() -> Result {
     let temporary = tempfile::tempdir()?;
     let dir = temporary.path();
-    let (address, setup) = set_up(dir)?;
+    let (_, setup) = set_up(dir)?;
     let mut proxy = Process::start(dir, &["--config", "first/proxy-1.toml"])?;
     proxy.wait_for_log("proxy started")?;
     expect(dir, &setup, 0, "wrote")?;
     let mut agent = Process::start(dir, &["--config", CONFIG])?;
     agent.wait_for_log("connected to a proxy")?;
 
-    let deny = |entry: &str, part: &str| {
-        let line = format!("certs deny {entry} --identity first/admin.join --proxy {address}");
-        expect(dir, &line, 0, part)
-    };
-    ensure!(!deny("user:eve", "denied at proxy-1")?.contains("setup deny"));
-    ensure!(!deny("spiffe://b.example.com/proxy/b1", "denied at")?.contains("setup deny"));
-    deny("serial 4f", "if this is the certificate of a proxy")?;
-    let output = deny("proxy:proxy-1", "still reaches the services of all agents")?;
-    let step = output.lines().find_map(|line| line.strip_prefix("next: "));
-    let (_, step) = step
-        .and_then(|step| step.split_once(' '))
-        .context("no step")?;
-
     expect(
         dir,
-        &format!("{step} --dir agent"),
+        "setup deny proxy:proxy-1 --dir agent",
         0,
         "a1 refuses proxy:proxy-1",
     )?;

@@ -295,8 +295,9 @@ async fn a_follower_takes_over_and_the_former_source_follows_it() -> Result {
     hosts.change("follow proxy-2", 1, "proxy-2 offers no config")?;
     // Each proxy has a key that the other one lacks.
     hosts.edit(SECOND, "dial_needs_grant = true", "read_needs_grant = true")?;
-    hosts.change("user eve --remove", 0, APPLIED)?;
-    hosts.saves(saved, "user/eve").await?;
+    hosts.change("user eve --remove", 0, "denied at proxy-1 and proxy-2")?;
+    hosts.change("user fred --agent a1", 0, APPLIED)?;
+    hosts.saves(saved, "user-fred").await?;
     drop(first);
     // As though a full disk had kept the older file.
     hosts.copy(saved, "newer.json")?;
@@ -309,7 +310,7 @@ async fn a_follower_takes_over_and_the_former_source_follows_it() -> Result {
         hosts.run(&format!("config show --config {SECOND}"), 0, key)?;
     }
     hosts
-        .saves("second/state/proxy-2/denied.txt", "user/eve")
+        .saves("second/state/proxy-2/denials.json", "user/eve")
         .await?;
     ensure!(hosts.admits(&bob)?);
     let line = "setup password app.localhost dave --dir second";
@@ -424,20 +425,19 @@ fn a_revoked_proxy_is_no_source_at_the_first_contact() -> Result {
     let hosts = Hosts::with_source()?;
     let _first = hosts.start(FIRST)?;
     fs::write(
-        hosts.path("first/signer/denied.txt"),
-        "user:eve\nproxy:proxy-1 # stolen\n",
+        hosts.path("old.txt"),
+        "user:eve\nproxy:proxy-1 # stolen\nserial 4f:0a\n",
     )?;
-    fs::write(
-        hosts.path("first/state/proxy-1/denied.txt"),
-        "serial 4f:0a\n",
-    )?;
+    // The directory of the CA keeps the records for later join files.
+    for name in ["proxy-8", "proxy-9"] {
+        let line = format!(
+            "certs bundle proxy {name} --dir first/signer --deny old.txt --output {name}.join"
+        );
+        hosts.run(&line, 0, "wrote")?;
+    }
     hosts.add_follower()?;
     let join = fs::read_to_string(hosts.path("second/state/proxy-2/proxy-2.join"))?;
-    let entries = Vec::from_iter(join.lines().filter_map(|it| it.strip_prefix("# deny: ")));
-    assert_eq!(
-        entries,
-        ["spiffe://example.com/proxy/proxy-1", "serial 4f0a"]
-    );
+    assert_eq!(join.matches("# record: ").count(), 2);
     let mut second = hosts.start(SECOND)?;
     second.wait_for_log("denied")?;
     ensure!(

@@ -12,7 +12,7 @@ use super::changes::set_up_proxy;
 use super::{cluster, expect, ports, words};
 
 #[tokio::test]
-async fn a_removal_names_each_proxy_that_it_has_not_reached() -> Result {
+async fn a_removal_reaches_each_proxy_and_names_a_stopped_one() -> Result {
     let temporary = tempfile::tempdir()?;
     let dir = temporary.path();
     let run = |line: &str, code, part: &str| expect(dir, line, code, part);
@@ -66,43 +66,13 @@ async fn a_removal_names_each_proxy_that_it_has_not_reached() -> Result {
     })
     .await?;
 
-    let output = setup("user bob --remove", 1, "error: not denied at proxy-2")?;
-    ensure!(!output.contains("check the name"), "{output}");
     let as_bob = format!("agents --identity first/bob.join --proxy {two}");
     run(&as_bob, 0, "")?;
-    let step = output
-        .lines()
-        .find_map(|it| it.strip_prefix("next: ")?.split_once(' '));
-    run(
-        &format!("{} {admin}", step.context("no step")?.1),
-        0,
-        "denied at proxy-1 and proxy-2",
-    )?;
+    let output = setup("user bob --remove", 0, "denied at proxy-1 and proxy-2")?;
+    ensure!(!output.contains("check the name"), "{output}");
     run(&as_bob, 1, "denied")?;
     let forget = format!("peers forget proxy-2 {admin}");
     run(&forget, 1, "knows no stopped proxy")?;
-
-    // An admin listener counts a peer that has the entry, but not one that would lose it.
-    let deny = |entry: &str, config: &str, code, part| {
-        let config = fs::read_to_string(dir.join(config))?;
-        let listener = config
-            .split("[admin]")
-            .nth(1)
-            .and_then(|it| it.split('"').nth(1));
-        run(
-            &format!(
-                "certs deny {entry} --admin {}",
-                listener.context("no listener")?
-            ),
-            code,
-            part,
-        )
-    };
-    deny("user:x", "second/proxy-2.toml", 1, "not denied at proxy-1")?;
-    deny("user:x", "first/proxy-1.toml", 0, "proxy-1 and proxy-2")?;
-    fs::remove_file(dir.join("second/state/proxy-2/denied.txt"))?;
-    deny("user:y", "second/proxy-2.toml", 1, "not saved at proxy-2")?;
-    deny("user:y", "first/proxy-1.toml", 1, "not denied at proxy-2")?;
 
     second.signal("TERM")?;
     second.wait_for_log("disconnected from a peer")?;
@@ -111,26 +81,20 @@ async fn a_removal_names_each_proxy_that_it_has_not_reached() -> Result {
     setup(&port, 0, "has not changed the access at proxy-2")?;
     let _first = start("--config first/proxy-1.toml", "proxy started")?;
     setup(&port, 0, "at proxy-2, which is stopped")?;
-    let before = state("denied.txt");
-    setup(
-        "user bob --remove",
-        1,
-        "not denied at proxy-2: it is stopped",
-    )?;
-    let after = state("denied.txt");
-    ensure!(after > before && after.len() == before.len(), "{after}");
-    run(
-        &format!("certs deny user:eve {admin}"),
-        0,
-        "warning: not denied at proxy-2",
-    )?;
+    setup("user bob --remove", 0, "proxy-2 is stopped")?;
 
     run(&forget, 0, "forgot proxy-2")?;
     let output = setup("user bbo --remove", 0, "check the name")?;
     ensure!(
-        !output.contains("proxy-2") && state("denied.txt").contains("user:bbo"),
+        !output.contains("proxy-2") && state("denials.json").contains("user/bbo"),
         "{output}"
     );
+    run(&format!("certs deny user:joe {admin}"), 0, "denied at")?;
+    setup(
+        "user joe --agent a1",
+        0,
+        "rejects the new certificate of joe",
+    )?;
     Ok(())
 }
 
