@@ -21,7 +21,7 @@ fn a_test_shows_claims_and_groups_and_changes_nothing() -> Result {
     laptop.write("alice.join", &sso.join_file("alice")?)?;
     laptop.mesh("login alice.join", 0, "logged in")?;
     let stored = laptop.stored(CLUSTER);
-    laptop.mesh("certs deny alice@example.com", 0, "denied at the signer")?;
+    laptop.mesh("certs deny alice@example.com", 0, "is user:sso-alice")?;
     laptop.login(&line)?.expect(1, "is denied")?;
 
     let person = json!({"groups": null, "roles\u{1b}": ["a"], "email": "b\u{202e}@example.com"});

@@ -204,6 +204,7 @@ fn start_proxy(fleet: &Fleet, https: SocketAddr, granted: SocketAddr) -> Result<
     fleet
         .proxy(0)
         .tls("deny = 'denied'")
+        .state_dir()
         .listen("admin", fleet.proxies[0].admin)
         .ingress("sites", fleet.proxies[0].http)
         .ingress("sites", https)
