@@ -216,17 +216,6 @@ class Chart(unittest.TestCase):
             (DIRECTORY / name).write_text(text.replace("/etc/mesh/certs/", ""))
         self.assertIn('buffer_bytes_max = "100MiB"', author.run("mesh config show --config agent.toml"))
 
-    def test_signer_has_its_own_deny_file_only_without_proxies(self):
-        for has_proxies in True, False:
-            with self.subTest(has_proxies):
-                values = {"deny": ["user:a"], "proxy": {"enabled": has_proxies}, "signer": {"enabled": True}}
-                data = objects(f"{TEMPLATE} -f -", values)["ConfigMap/mesh-signer/mesh-signer"]["data"]
-                config = self.effective_config("signer", data)
-                self.assertEqual("deny" in config.get("tls", {}), not has_proxies)
-                self.assertEqual("user:a" in data.get("denied.txt", ""), not has_proxies)
-                # The signer saves the cluster's list there.
-                self.assertIn("secret", config["kubernetes"])
-
     def test_schema_and_node_accept_the_same_deny_entries(self):
         (DIRECTORY / "denying.toml").write_text('join = "agent.join"\n[tls]\ndeny = "entry.txt"\n')
         for entry, is_valid in (
@@ -318,7 +307,7 @@ class Chart(unittest.TestCase):
             for kind, source in entry.items()
             for item in source["items"]
         }
-        files = {name: data[name] for name in ("signer.toml", "extra.toml")} | mounted
+        files = {name: data[name] for name in ("signer.toml", "extra.toml", "denied.txt")} | mounted
         config = self.effective_config("signer", files)["sso"]
         self.assertEqual(config["group"], sso["groups"])
         self.assertEqual([(it["name"], "jwks_file" in it) for it in config["workload"]], [("a", True), ("b", True)])
@@ -481,9 +470,6 @@ class Chart(unittest.TestCase):
         parts = merged(ALL_PARTS, {"agent": {"tap": {"volumes": "read"}}}) | {"proxy": {"tokensSecret": "tokens", "readNeedsGrant": True}}
         for values in {}, parts, unconfined, openshift, published:
             before = essentials(released_chart(), values)
-            # The signer now gets the entries of `deny` from the proxies.
-            if signer := before.get("ConfigMap/mesh-signer/mesh-signer"):
-                del signer["data"]["denied.txt"], signer["data"]["signer.toml"]["tls"]
             for chart in "deploy/helm", "reused":
                 with self.subTest(chart=chart, values=values):
                     self.assertEqual(essentials(chart, merged(values, {"proxy": {"dialers": []}})), before)

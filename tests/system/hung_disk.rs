@@ -204,12 +204,7 @@ async fn a_denial_applies_while_the_disk_of_its_list_hangs() -> Result {
         proxy_config(&fleet, "0s", "1s", ""),
         fleet.proxies[0].metrics,
     );
-    let mut node = NodeOnDisk::start(fleet, "proxy-1", &config, metrics).await?;
-    node.fleet.write("backing/denied", "user:old\n")?;
-    node.fleet
-        .write("backing/conf.d/0.toml", "tls.deny = \"../denied\"\n")?;
-    node.process.signal("HUP")?;
-    node.process.wait_for_log("changed: tls.deny")?;
+    let node = NodeOnDisk::start(fleet, "proxy-1", &config, metrics).await?;
     let run = |line: &str, code| exits(node.fleet.dir(), &Vec::from_iter(line.split(' ')), code);
     let as_mallory = format!(
         "agents --identity mallory.pem --proxy {}",
@@ -245,9 +240,7 @@ async fn a_denial_applies_while_the_disk_of_its_list_hangs() -> Result {
         Ok(())
     })
     .await?;
-    assert_eq!(
-        fs::read_to_string(node.fleet.dir().join("backing/denied"))?,
-        "user:old\nuser:mallory\n"
-    );
+    let saved = fs::read_to_string(node.fleet.dir().join("backing/state/denials.json"))?;
+    ensure!(saved.contains("user/mallory"), "{saved}");
     Ok(())
 }

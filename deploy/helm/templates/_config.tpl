@@ -104,12 +104,9 @@ groups = [{{ toJson . }}]
 {{- define "mesh.signer.toml" -}}
 join = "/etc/mesh/certs/signer.join"
 include = "extra.toml"
-{{- /* The proxies of this release would send their entries to the signer. */}}
-{{- if not .Values.proxy.enabled }}
 
 [tls]
 deny = "denied.txt"
-{{- end }}
 
 [kubernetes]
 secret = {{ toJson .Values.signer.secret }}

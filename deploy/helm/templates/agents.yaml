@@ -13,8 +13,7 @@ metadata:
   namespace: {{ $namespace }}
   {{- include "mesh.objectLabels" (list $) }}
 data:
-  {{- if and (eq $component "signer") (not $.Values.proxy.enabled) }}{{ include "mesh.denied" $ | nindent 2 }}{{ end }}
-  {{- if eq $component "signer" }}{{ include "mesh.sso.data" $ }}{{ end }}
+  {{- if eq $component "signer" }}{{ include "mesh.denied" $ | nindent 2 }}{{ include "mesh.sso.data" $ }}{{ end }}
   {{- if and (eq $component "signer") $.Values.signer.lifetimes.enabled }}
   lifetimes.toml: |
     agent_days = {{ int $own.lifetimes.agentDays }}

@@ -125,6 +125,11 @@ impl AgentReporter {
     pub fn problems(&self) -> Vec<Problem> {
         let context = &self.context;
         let mut problems = context.pool.denials.problems();
+        // Such an agent is a new one at each start, and has nothing else to save either.
+        let renewal = &context.config().renewal;
+        if renewal.enrolled.is_some() && renewal.state_dir.is_none() {
+            problems.clear();
+        }
         problems.extend(context.last_reload.problems());
         problems.extend(context.pool.problems.described());
         let (counts, failing) = (

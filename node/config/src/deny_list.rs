@@ -163,6 +163,16 @@ impl DenyList {
             .collect()
     }
 
+    /// Like [`Self::to_text`], for a node that applies each line to proxies too.
+    pub fn to_text_for_any_kind(&self) -> String {
+        let trusted = self.shared.iter().flat_map(|shared| {
+            let unsigned = shared.unsigned.iter();
+            let harmless = unsigned.filter(|entry| !entry.may_cover_proxy_of(&shared.cluster));
+            shared.signed.iter().chain(harmless)
+        });
+        Self::from_entries(self.entries.iter().chain(trusted).cloned().collect()).to_text()
+    }
+
     /// Returns the identities that are denied with all their certificates.
     pub(crate) fn identities(&self) -> impl Iterator<Item = &Identity> {
         self.entries.iter().filter_map(|entry| match entry {

@@ -135,11 +135,12 @@ impl Checker<'_> {
     }
 
     /// Returns the entries that version 0.6.0 has written into a follower's join file. Once the follower has a copy, it
-    /// has also received the cluster's list, so only those about proxies remain.
+    /// has also received the cluster's list, so only those that may cover a proxy remain.
     pub(super) fn first_contact_denials(&mut self, cluster: &Cluster) -> Vec<DenyEntry> {
         let mut entries = std::mem::take(&mut self.join_denials);
         entries.retain(|entry| {
-            self.is_set(FOLLOW_KEY) && (self.named.copy.is_none() || entry.names_proxy_of(cluster))
+            self.is_set(FOLLOW_KEY)
+                && (self.named.copy.is_none() || entry.may_cover_proxy_of(cluster))
         });
         entries
     }

@@ -15,7 +15,7 @@ mod matches;
 mod rules;
 mod storage;
 
-use certs::{Identity, Inspection, Kind, Subject};
+use certs::{Identity, Inspection, Kind, Subject, Terms};
 use mesh_config::{NodeSpec, RoleConfig};
 use mesh_proto::name::Cluster;
 use mesh_proto::principal::Principal;
@@ -56,6 +56,10 @@ pub fn check_certificate(
     certificate: &CertificateDer<'_>,
 ) -> Result<(), String> {
     if spec.deny.is_empty() {
+        return Ok(());
+    }
+    // A stolen proxy could otherwise deny the command that is about to revoke it.
+    if Terms::of(certificate).has_authority_key {
         return Ok(());
     }
     if spec.deny.covers_enrolment(certificate) {

@@ -541,7 +541,8 @@ fn hello_bytes(
         version: env!("CARGO_PKG_VERSION").into(),
         services,
         ext: Vec::new(),
-    };
+    }
+    .keeping_denials();
     if owner.is_share() {
         hello = hello.for_share();
     }

@@ -55,7 +55,8 @@ use serde_json::Value;
 
 use self::files::{Files, Tree, read_tree, write, write_tree};
 use self::model::{Attempt, Model};
-use self::sso::{EMPLOYEES, LOGIN_SITE, SSO_SITES};
+use self::sso::{EMPLOYEES, SSO_SITES};
+pub use self::sso::{LOGIN_SITE, cookie_field};
 use self::steps::Step;
 pub use self::steps::{Change, Password, first_proxies};
 use self::verdict::{Answers, Observation, check_refusals};
@@ -138,10 +139,7 @@ pub async fn run(
     let mut tickets = BTreeMap::new();
     for site in SSO_SITES {
         for employee in 0..EMPLOYEES.len() {
-            tickets.insert(
-                (site, employee),
-                sso::cookie_field(authority, site, employee)?,
-            );
+            tickets.insert((site, employee), cookie_field(authority, site, employee)?);
         }
     }
     let mut week = Week {
@@ -306,17 +304,21 @@ impl<D: Driver> Week<'_, D> {
 
     async fn answers(&self, proxy: usize) -> Result<Answers> {
         let mut answers = Answers::new();
+        let mut tickets: Vec<_> = self
+            .tickets
+            .iter()
+            .map(|(&(site, employee), field)| (Attempt::Ticket { site, employee }, site, field))
+            .collect();
+        // A starting proxy soon has the deny list, so only the first attempt shows whether it waits for it.
+        tickets.sort_by_key(|(attempt, ..)| !self.model.intent.is_revoked(*attempt));
+        for (attempt, site, field) in tickets {
+            answers.insert(attempt, self.driver.visit(proxy, site, Some(field)).await?);
+        }
         for (site, person) in self.model.visits() {
             let field = person.map(|it| self.driver.password(it));
             answers.insert(
                 Attempt::Visit { site, person },
                 self.driver.visit(proxy, site, field.as_deref()).await?,
-            );
-        }
-        for (&(site, employee), field) in &self.tickets {
-            answers.insert(
-                Attempt::Ticket { site, employee },
-                self.driver.visit(proxy, site, Some(field)).await?,
             );
         }
         for user in 0..self.model.users {

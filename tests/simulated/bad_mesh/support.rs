@@ -158,8 +158,10 @@ impl Mesh {
         }
         let accepted = self.friend.rogue.accepted();
         let duplicates = self.connects(world, "duplicate")?;
+        // At most every 45 minutes, up to four dials look for another proxy's deny list.
+        let checks = 4 * usize::try_from(world.elapsed().as_secs() / (45 * 60))?;
         ensure!(
-            accepted <= 1 + duplicates,
+            accepted <= 1 + duplicates + checks,
             "{accepted} connections to the friend, {duplicates} duplicates"
         );
         Ok(())

@@ -1,20 +1,25 @@
-//! A tunnel that moves while some of the proxies are unreachable, in virtual time.
+//! A tunnel that moves while some of the proxies are unreachable or revoked, in virtual time.
 
 use std::time::Duration;
 
-use certs::Kind;
+use certs::{Kind, Validity};
 use mesh_harness::Result;
 use mesh_harness::clusters::{A, trust, tunnel};
 use mesh_harness::pki::Pki;
 use mesh_harness::sim::{self, NodeId, World};
+use mesh_link::denied;
+use mesh_proto::denials::{Denial, Statement};
 
 /// Longer than the former pool is kept.
 const BOUND: Duration = Duration::from_secs(90);
 
 /// Starts the keeper, a proxy of A without peers, and two proxies of A that know each other.
 async fn world_of(world: &mut World) -> Result<(NodeId, NodeId, [NodeId; 2])> {
-    let pki = Pki::new(A)?;
-    let of_a = trust(&pki, &[])?;
+    world_with(world, &Pki::new(A)?).await
+}
+
+async fn world_with(world: &mut World, pki: &Pki) -> Result<(NodeId, NodeId, [NodeId; 2])> {
+    let of_a = trust(pki, &[])?;
     let keeper = world
         .start_proxies_with(1, &mut |_, plan| {
             plan.config.trust = vec![of_a.clone()];
@@ -110,4 +115,44 @@ fn fewer_wanted_proxies_end_a_move() -> Result {
             .await?;
         Ok(())
     })
+}
+
+#[test]
+fn a_tunnel_leaves_a_revoked_proxy_and_remembers_it() -> Result {
+    sim::run(
+        "a_tunnel_leaves_a_revoked_proxy_and_remembers_it",
+        async |world| {
+            let pki = Pki::new(A)?;
+            let (keeper, _, [honest, revoked]) = world_with(world, &pki).await?;
+            let keep = |world: &World| {
+                let addresses = [world.quic_addr(honest), world.quic_addr(revoked)];
+                let tunnels = vec![tunnel(A, &addresses, 2)?];
+                world.proxy(keeper)?.tunnels().apply(tunnels);
+                anyhow::Ok(())
+            };
+            keep(world)?;
+            world
+                .until("the tunnel", |w| w.agent_connections(revoked) == 1)
+                .await?;
+
+            let denial = Denial::new(format!("spiffe://{A}/proxy/a2"), 1, "test");
+            let record = denied::sign(
+                &Statement::Deny(denial),
+                pki.authority(),
+                &Validity::days(1)?,
+            )?;
+            let reporter = world.proxy(honest)?.reporter();
+            reporter.deny(&[], vec![record], "test").await?;
+            world.run_for(Duration::from_secs(5)).await;
+            assert_eq!(world.agent_connections(revoked), 0);
+
+            world.stop(keeper).await?;
+            world.cut(keeper, honest);
+            world.restart(keeper).await?;
+            keep(world)?;
+            world.run_for(BOUND).await;
+            assert_eq!(world.agent_connections(revoked), 0);
+            Ok(())
+        },
+    )
 }

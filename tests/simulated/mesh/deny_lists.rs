@@ -11,7 +11,7 @@ use mesh_config::DenyEntry;
 use mesh_harness::Result;
 use mesh_harness::sim::{NodeId, World, run, settings};
 use mesh_link::denied;
-use mesh_proto::denials::{Denial, Statement};
+use mesh_proto::denials::{Denial, Scope, Statement};
 use mesh_proto::wire::{FRAME_HEADER_BYTES, Frame as _, FrameHeader, PeerFrame};
 use node::proxy::Phase;
 
@@ -34,7 +34,7 @@ fn deny(world: &mut World, proxy: NodeId, entries: &[&str]) -> Result {
 
 fn listed(world: &World, proxy: NodeId) -> Vec<String> {
     let proxy = world.proxy(proxy).ok();
-    let denials = proxy.map(|proxy| proxy.reporter().denials().listed().denials);
+    let denials = proxy.map(|proxy| proxy.reporter().denials().listed(Scope::All).denials);
     let denials = denials.unwrap_or_default().into_iter();
     denials.map(|denial| denial.entry).collect()
 }

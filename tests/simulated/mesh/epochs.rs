@@ -167,13 +167,11 @@ fn proxy_with_a_clock_behind_its_epoch_replaces_its_earlier_start() -> Result {
                     is_superseded(w, proxy)
                 })
                 .await?;
-            // The proxy keeps its agents, and later its peers find them.
+            // An agent waits until the proxy has the deny lists of its peers, which then find the agent.
             let (agent, echo) = connected_agent_at(world, proxy).await?;
-            ensure!(is_superseded(world, proxy));
-            let sessions = world.proxy(proxy)?.agent_connections();
+            ensure!(!is_superseded(world, proxy));
             joins(world, &proxies, proxy, 30 * SECOND).await?;
             reaches(world, proxies[0], agent, &echo).await?;
-            ensure!(world.proxy(proxy)?.agent_connections()[0].id == sessions[0].id);
             ensure!(epoch(world, proxy)? == AHEAD + 2);
             let stored = state_dir(world, proxy)?.join("epoch");
             world

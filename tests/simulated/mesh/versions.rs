@@ -46,13 +46,13 @@ fn with_later_additions(frame: Vec<u8>, sent: &Mutex<BTreeSet<u16>>) -> Vec<u8> 
         return frame;
     };
     // Every body ends with its `ext`. That is empty, or has an agent's limit of streams, or the hash of a certificate
-    // and maybe those of a deny list, grants and sites. The hello of a peer also announces its two lists and single sign-on.
+    // and the status of a deny list or the hashes of grants and sites. The hello of a peer also announces its two lists and single sign-on.
     // A frame with another end is sent unchanged, and the check at the end of the test reports its type as missing.
     let starts: [(usize, &[u8]); 5] = [
-        (145, &[7, 2, 32]),
-        (137, &[4, 2, 32]),
-        (35, &[1, 2, 32]),
-        (7, &[1, 3, 4]),
+        (146, &[7, 2, 32]),
+        (103, &[3, 2, 32]),
+        (54, &[2, 2, 32]),
+        (9, &[2, 3, 4]),
         (1, &[0]),
     ];
     let parts = starts.into_iter().find_map(|(ext_bytes, start)| {

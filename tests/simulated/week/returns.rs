@@ -7,7 +7,7 @@ use anyhow::ensure;
 use mesh_harness::Result;
 use mesh_harness::sim::run;
 use mesh_harness::week::files::{Files, read_tree, write, write_tree};
-use mesh_harness::week::{Change, Driver as _, FIRST};
+use mesh_harness::week::{Change, Driver as _, FIRST, LOGIN_SITE, cookie_field};
 use serde_json::json;
 
 use super::hosts::Hosts;
@@ -202,6 +202,28 @@ fn a_source_reports_a_follower_that_may_have_returned_unseen() -> Result {
                 let problems = hosts.status(FIRST).await?["problems"].to_string();
                 ensure!(problems.contains("proxy-3") == is_reported, "{problems}");
             }
+            Ok(())
+        },
+    )
+}
+
+#[test]
+fn a_starting_proxy_refuses_a_ticket_that_was_denied_meanwhile() -> Result {
+    run(
+        "a_starting_proxy_refuses_a_ticket_that_was_denied_meanwhile",
+        async |world| {
+            let denied = cookie_field(world.pki().authority(), 0, 0)?;
+            let allowed = cookie_field(world.pki().authority(), 0, 1)?;
+            let files = Files::new()?;
+            let mut hosts = Hosts::start_first(world, &files, false, 2).await?;
+            hosts.stop(1).await?;
+            let sites = format!("{LOGIN_SITE}{}auth.sso = ['user:*']\n", hosts.site(0));
+            write(&files.shared(1).join("sites.toml"), sites)?;
+            hosts.deny(FIRST, "user:sso-e0").await?;
+            hosts.start(1).await?;
+            ensure!(!hosts.visit(1, 0, Some(&denied)).await?, "it is admitted");
+            hosts.wait(3 * SECOND).await?;
+            ensure!(hosts.visit(1, 0, Some(&allowed)).await?);
             Ok(())
         },
     )

@@ -60,9 +60,8 @@ async fn machines_of_one_image_serve_a_site_restart_and_are_denied() -> Result {
     .await?;
     // Before the proxy, because an agent reloads a file that is as new as its start, and may then enrol twice.
     cluster.bundle_as("image.join", "enrol web")?;
-    fs::write(cluster.path("proxy-denied"), "")?;
     let _proxy = cluster.proxy_with(&format!(
-        "tls.deny = 'proxy-denied'\ningress = [{{ kind = 'sites', listen = '{ingress}' }}]\n\
+        "proxy.state_dir = 'p1.state'\ningress = [{{ kind = 'sites', listen = '{ingress}' }}]\n\
          site = [{{ name = 'web.localhost', agent = 'web-*', target = '{}' }}]",
         web.rule()
     ))?;
@@ -414,15 +413,19 @@ fn a_denied_machine_does_not_enrol_again_after_its_expiry() -> Result {
             format!("serial {serial}")
         };
         fs::write(cluster.path("proxy-denied"), "")?;
-        fs::write(cluster.path(list), entry)?;
+        fs::write(cluster.path(list), &entry)?;
         let _nodes = (
-            cluster.proxy_with("tls.deny = 'proxy-denied'")?,
+            cluster.proxy_with("tls.deny = 'proxy-denied'\nproxy.state_dir = 'p1.state'")?,
             cluster.signer()?,
         );
 
         let mut machine = cluster.start(AGENT, "the enrolment was refused")?;
         machine.wait_for_log(&format!("{name} is denied by {node}"))?;
         fs::write(cluster.path(list), "agent:another\n")?;
+        cluster.must(&format!(
+            "certs deny --remove {entry} --dir . --proxy {}",
+            cluster.quic
+        ))?;
         machine.wait_for_log(CONNECTED)?;
         assert_ne!(cluster.field(saved, "name")?, name);
     }
@@ -434,10 +437,9 @@ fn deny_reports_what_an_entry_matches() -> Result {
     let cluster = Renewals::new()?;
     cluster.bundle_as("image.join", "enrol web")?;
     cluster.bundle_as("alice.join", "user alice")?;
-    fs::write(cluster.path("proxy-denied"), "")?;
     fs::write(cluster.path("expected"), "db\n")?;
-    let _proxy =
-        cluster.proxy_with("tls.deny = 'proxy-denied'\nproxy.expected_agents_file = 'expected'")?;
+    let _proxy = cluster
+        .proxy_with("proxy.state_dir = 'p1.state'\nproxy.expected_agents_file = 'expected'")?;
     let _nodes = (cluster.signer()?, cluster.start(AGENT, CONNECTED)?);
     let _user = cluster.start(
         "forward --identity alice.join 0:signer/service:renew",

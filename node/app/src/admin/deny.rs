@@ -8,9 +8,11 @@ use axum::http::StatusCode;
 use axum::{Extension, Json};
 use data_encoding::BASE64;
 use mesh_config::api::admin_api::{
-    DenyChanges, DenyMatches, DenyQuery, DenyRequest, DenyScope, ListedDenials, Person, PersonQuery,
+    DenyChanges, DenyListQuery, DenyMatches, DenyQuery, DenyRequest, DenyScope, ListedDenials,
+    Person, PersonQuery,
 };
-use mesh_link::denied::Denials;
+use mesh_link::denied::{AddEntryError, Denials};
+use mesh_proto::denials::Scope;
 use mesh_proxy::Caller;
 use utoipa_axum::routes;
 
@@ -82,16 +84,33 @@ async fn add(
     Extension(caller): Extension<Caller>,
     request: Result<Json<DenyRequest>, JsonRejection>,
 ) -> ApiResult<StatusCode> {
-    apply(&api.node, &[request?.0.entry], Vec::new(), &caller).await
+    let entry = request?.0.entry;
+    // A client of this route would take the success for the denial of a proxy's serial number.
+    if let Node::Proxy(proxy) = &api.node
+        && let Ok(found) = proxy.deny_matches(&entry).await
+        && found.connected.iter().any(|who| who.starts_with("proxy:"))
+    {
+        return Err(bad_request(AddEntryError::NeedsSignature));
+    }
+    apply(&api.node, &[entry], Vec::new(), &caller).await
 }
 
 /// Lists the denials of the cluster. An agent has only the signed ones.
 #[utoipa::path(
     get, path = "/api/v1/deny/list", tag = "node", operation_id = "deny_list",
+    params(DenyListQuery),
     responses((status = 200, description = "The denials", body = ListedDenials))
 )]
-async fn list(api: Api) -> Json<ListedDenials> {
-    Json(denials(&api.node).listed())
+async fn list(
+    api: Api,
+    query: Result<Query<DenyListQuery>, QueryRejection>,
+) -> ApiResult<Json<ListedDenials>> {
+    let scope = if query?.signed {
+        Scope::Signed
+    } else {
+        Scope::All
+    };
+    Ok(Json(denials(&api.node).listed(scope)))
 }
 
 /// Adds entries and signed records to the cluster's deny list.

@@ -143,8 +143,8 @@ settings! {
         acme_names_per_week: u32 = 40 => integer(1..=1_000_000).live(),
         /// Whether other grants, sites, tokens or client CAs at a proxy of the same group are a problem.
         ///
-        /// With `false`, this proxy and its peers [compare](../operate/running.md#find-proxies-that-missed-a-change) only
-        /// their deny lists.
+        /// With `false`, this proxy and its peers [compare](../operate/running.md#find-proxies-that-missed-a-change) none
+        /// of them.
         compare_access: bool = true => boolean().live(),
     }
     other_fields {

@@ -276,10 +276,7 @@ fn keys_that_cannot_work_are_errors() {
         assert!(error.contains(expected), "{error}");
     }
     let error = files.load("proxy", FOLLOWER, &[]).unwrap_err().to_string();
-    assert!(
-        error.contains("needs proxy.state_dir"),
-        "{error}"
-    );
+    assert!(error.contains("needs proxy.state_dir"), "{error}");
 }
 
 #[test]

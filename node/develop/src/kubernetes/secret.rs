@@ -18,6 +18,7 @@ use mesh_io::disk::write_in_time;
 use mesh_io::http::fetch;
 use mesh_link::denied::{self, Denials};
 use mesh_link::renewal;
+use mesh_proto::denials::Scope;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
 use serde::Deserialize;
@@ -79,17 +80,24 @@ pub async fn save_denials(
     let merge = move || match list.merge_file(&path) {
         Err(error) if error.kind() != io::ErrorKind::InvalidData => Err(error),
         // A damaged list is replaced.
-        Ok(()) | Err(_) => Ok(list.to_file()),
+        Ok(()) | Err(_) => Ok(list.to_file(Scope::All)),
     };
     let content = write_in_time(mounted, merge).await?;
     let saved = async {
-        ensure!(
-            content.len() <= DENIALS_BYTES_MAX,
-            "the deny list is too large for it: lift entries with `mesh certs deny --remove`"
-        );
+        // Unsigned entries must not take the room of the signed records.
+        let is_whole = content.len() <= DENIALS_BYTES_MAX;
+        let content = if is_whole {
+            content
+        } else {
+            denials.to_file(Scope::Signed)
+        };
         let patch = json!({ "data": { denied::FILE_NAME: BASE64.encode(&content) } });
         let uri = uri_of(secret)?;
         request(kubernetes, Method::PATCH, &uri, serde_json::to_vec(&patch)?).await?;
+        ensure!(
+            is_whole,
+            "it has room only for the signed records: lift entries with `mesh certs deny --remove`"
+        );
         Ok(())
     };
     finish(secret, saved).await

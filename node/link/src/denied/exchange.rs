@@ -85,13 +85,13 @@ impl Denials {
         }
     }
 
-    /// Opens one exchange. Returns whether it was complete. A proxy of an earlier version has nothing to exchange.
+    /// Opens one exchange. Returns whether it was complete.
     pub async fn exchange(&self, connection: &Connection, scope: Scope) -> bool {
         let exchanged = async {
             let open = frames::encode(&Open::Control(OpenControl::for_denials()))?;
             let (mut stream, answer) = FrameStream::request(connection, &open).await?;
             if !matches!(answer, Answer::Opened(opened) if opened.exchanges_denials()) {
-                return Ok(());
+                return Err("its version has no deny list of the cluster".into());
             }
             self.send_summary(&mut stream, scope).await?;
             let (theirs, is_lost) = receive_summary(&mut stream).await?;

@@ -5,6 +5,7 @@ use std::fmt;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use data_encoding::BASE64;
 use http::StatusCode;
 use mesh_config::api::admin_api::{KnownKind, ListedDenial, ListedDenials, Problem};
 use mesh_config::{DenyEntry, DenyList, InvalidDenyEntry, SharedDenials};
@@ -303,13 +304,13 @@ impl Denials {
         }
     }
 
-    /// Returns the denials of the cluster's list, sorted by their entries.
-    pub fn listed(&self) -> ListedDenials {
+    /// Returns the denials in a scope, sorted by their entries.
+    pub fn listed(&self, scope: Scope) -> ListedDenials {
         let state = self.state.lock();
         let signed = state.list.signed_denials().map(|denial| (denial, true));
         let unsigned = state.list.unsigned_denials().map(|denial| (denial, false));
         let mut denials: Vec<ListedDenial> = signed
-            .chain(unsigned)
+            .chain(unsigned.take_while(|_| scope == Scope::All))
             .map(|(denial, is_signed)| ListedDenial {
                 entry: denial.entry.clone(),
                 nonce: denial.nonce.to_string(),
@@ -317,10 +318,16 @@ impl Denials {
                 is_signed,
             })
             .collect();
+        let signed = state.list.signed_records();
+        let signed = signed.map(|record| BASE64.encode(record)).collect();
         let cluster = state.rules.cluster.to_string();
         drop(state);
-        denials.sort_unstable_by(|one, other| one.entry.cmp(&other.entry));
-        ListedDenials { cluster, denials }
+        denials.sort_by(|one, other| one.entry.cmp(&other.entry));
+        ListedDenials {
+            cluster,
+            denials,
+            signed,
+        }
     }
 
     /// Returns the signed records, as a join file carries them.

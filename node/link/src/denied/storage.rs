@@ -13,7 +13,7 @@ use certs::FileKinds;
 use data_encoding::BASE64;
 use mesh_io::disk::write_in_time;
 use mesh_os::fs::create_private_dir_all;
-use mesh_proto::denials::{Denial, Record};
+use mesh_proto::denials::{Denial, Record, Scope};
 use mesh_proto::name::Cluster;
 use serde::{Deserialize, Serialize};
 
@@ -97,15 +97,19 @@ impl Denials {
         Ok(())
     }
 
-    /// Returns the content of the file.
-    pub fn to_file(&self) -> Vec<u8> {
+    /// Returns the content of a file with the records in a scope.
+    pub fn to_file(&self, scope: Scope) -> Vec<u8> {
         let state = self.state.lock();
+        let unsigned = state.list.unsigned_denials();
         let signed = state.list.signed_records();
         let mut file = DenialFile {
             version: VERSION,
             cluster: state.rules.cluster.to_string(),
             checksum: String::new(),
-            unsigned: state.list.unsigned_denials().cloned().collect(),
+            unsigned: unsigned
+                .take_while(|_| scope == Scope::All)
+                .cloned()
+                .collect(),
             signed: signed.map(|record| BASE64.encode(record)).collect(),
         };
         drop(state);
@@ -133,7 +137,7 @@ impl Denials {
             }
             merged => merged?,
         }
-        write_private(path, &self.to_file())
+        write_private(path, &self.to_file(Scope::All))
     }
 
     /// Enforces the saved records, at the start of a node. `path` is `None` if it has no state directory. Blocks.

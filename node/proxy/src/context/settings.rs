@@ -41,8 +41,8 @@ pub struct ProxySettings {
     /// The cluster's deny list. It keeps `config.deny` current.
     pub(crate) denials: Arc<Denials>,
     /// Cancelled when a starting proxy has the deny lists of its peers, or has waited `proxy.join_deadline` for them.
-    /// Agents and clients with a certificate wait for it, because not all arrive through a load balancer that checks
-    /// `/readyz`.
+    /// Agents and clients with a certificate or a ticket wait for it, because not all arrive through a load balancer
+    /// that checks `/readyz`.
     pub(crate) has_peer_denials: CancellationToken,
     pub renewals: RenewalHistory,
     /// The changes of `proxy.allow`.

@@ -61,6 +61,10 @@ fn has_own_list(settings: &ProxySettings, link: &PeerLink) -> bool {
     let config = settings.config();
     let entries = config.deny.all();
     entries.into_iter().all(|entry| lines.includes(entry))
+        && lines
+            .entries
+            .iter()
+            .all(|entry| config.deny.includes(entry))
 }
 
 /// Returns whether the peer of `link` has this proxy's list.
@@ -91,7 +95,7 @@ pub(crate) fn problem(links: &PeerLinks) -> Option<Problem> {
     let names: Vec<_> = links.iter().map(|link| &link.name).collect();
     let peers = listed(&names)?;
     let remedy = if links.iter().any(|link| link.denials.takes_only_lines()) {
-        "upgrade the proxies of version 0.6.0; until then, add the output of `mesh certs deny --list` to their tls.deny"
+        "upgrade the proxies of version 0.6.0; until then, add the output of `mesh certs deny --list` to their tls.deny, and sign their lines about proxies with `mesh certs deny`"
     } else {
         "give all proxies the same CAs in tls.ca; `mesh status` at each proxy shows whether its list is full"
     };

@@ -60,6 +60,11 @@ impl Knowledge {
         self.rules.permit(attempt) && !self.denies(attempt)
     }
 
+    /// Whether only a denial refuses the attempt.
+    pub(super) fn is_revoked(&self, attempt: Attempt) -> bool {
+        self.rules.permit(attempt) && self.denies(attempt)
+    }
+
     fn denies(&self, attempt: Attempt) -> bool {
         match attempt {
             Attempt::Visit { .. } => false,

@@ -28,7 +28,7 @@ pub(super) const AUDIENCES: [Audience; 5] = [
 ];
 
 /// No signer runs, because proxies verify tickets without it.
-pub(super) const LOGIN_SITE: &str = "[[site]]\nname = 'login.localhost'\npath = '/.well-known/mesh'\n\
+pub const LOGIN_SITE: &str = "[[site]]\nname = 'login.localhost'\npath = '/.well-known/mesh'\n\
     login_url = 'https://login.localhost'\nagent = 'signer'\ntarget = 'service:sso'\nmonitor = false\n";
 
 impl Audience {
@@ -42,7 +42,7 @@ impl Audience {
 }
 
 /// Returns the header line with an employee's ticket for a site.
-pub(super) fn cookie_field(authority: &Authority, site: usize, employee: usize) -> Result<String> {
+pub fn cookie_field(authority: &Authority, site: usize, employee: usize) -> Result<String> {
     let content = ticket::content(
         &format!("sso-e{employee}"),
         EMPLOYEES[employee],

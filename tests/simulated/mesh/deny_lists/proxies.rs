@@ -53,12 +53,12 @@ fn an_agent_that_has_only_a_revoked_proxy_leaves_it_within_the_hour() -> Result 
     let name = "an_agent_that_has_only_a_revoked_proxy_leaves_it_within_the_hour";
     run(name, async |world| {
         let proxies = mesh(world, 2).await?;
-        let agent = world
+        world
             .start_agents_with(1, &mut |_, plan| {
                 plan.config.connection_count = Some(1);
                 Ok(())
             })
-            .await?[0];
+            .await?;
         world.run_for(120 * SECOND).await;
         let index = usize::from(world.agent_connections(proxies[1]) == 1);
         let revoked = proxies[index];

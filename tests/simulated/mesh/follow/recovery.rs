@@ -7,7 +7,7 @@ use mesh_config::snapshot::SavedSnapshot;
 use mesh_harness::Result;
 use mesh_harness::sim::{Service, run};
 
-use super::hosts::{Hosts, SOURCE, WEB, obstruct, tokens};
+use super::hosts::{Hosts, SOURCE, WEB, tokens};
 use crate::mesh::support::SECOND;
 
 /// Removes bob and denies alice, stops the source, and restores its earlier files.

@@ -86,6 +86,7 @@ impl MixedVersions {
             "bundle proxy far --dir far --output far.join",
             "issue user alice",
             "issue user eve",
+            "issue user dan",
             "issue proxy proxy-1",
             "issue agent a1",
             "csr user bob --cluster example.com --dir certs",

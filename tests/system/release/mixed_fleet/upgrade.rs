@@ -1,5 +1,7 @@
 //! A rolling upgrade and its roll-back, under load.
 
+use std::fs;
+
 use anyhow::{Context as _, ensure};
 use mesh_harness::{Result, web};
 
@@ -26,7 +28,8 @@ async fn upgrade_and_roll_back_lose_no_request_and_no_report() -> Result {
     let released_logs = logs(&fleet, Released);
     load.check().await.context("before the upgrade")?;
 
-    replace_all(&mut fleet, &load, Current).await?;
+    replace_all(&mut fleet, &load, Current, &["eve"]).await?;
+    check_denied(&fleet, &["dan"])?;
     for client in Version::BOTH {
         baseline.check(&fleet, client).await?;
     }
@@ -37,10 +40,43 @@ async fn upgrade_and_roll_back_lose_no_request_and_no_report() -> Result {
     }
     load.check().await.context("after the upgrade")?;
 
-    replace_all(&mut fleet, &load, Released).await
+    // The step of the manual before a rollback.
+    let admin = fleet.proxies[2].admin;
+    let list = Current.must(fleet.dir(), &format!("certs deny --list --admin {admin}"))?;
+    fs::write(fleet.dir().join("denied"), list)?;
+    replace_all(&mut fleet, &load, Released, &["eve", "dan"]).await
 }
 
-async fn replace_all(fleet: &mut MixedVersions, load: &Load, version: Version) -> Result {
+fn check_denied(fleet: &MixedVersions, users: &[&str]) -> Result {
+    for proxy in fleet.proxies {
+        for user in users {
+            let line = format!("agents --identity certs/{user}.pem --proxy {}", proxy.quic);
+            let error = Current.run(fleet.dir(), &line)?.stderr;
+            ensure!(error.contains("is denied by"), "{line}: {error}");
+        }
+    }
+    Ok(())
+}
+
+/// Denies a user while only the first proxy is upgraded.
+fn deny_in_mixed_fleet(fleet: &MixedVersions) -> Result {
+    let line = format!("certs deny user:dan --admin {}", fleet.proxies[0].admin);
+    let finished = Current.run(fleet.dir(), &line)?;
+    let error = finished.stderr.clone();
+    ensure!(finished.must().is_err(), "{error}");
+    ensure!(
+        error.contains("not denied at p2") && error.contains("p3"),
+        "{error}"
+    );
+    Ok(())
+}
+
+async fn replace_all(
+    fleet: &mut MixedVersions,
+    load: &Load,
+    version: Version,
+    denied: &[&str],
+) -> Result {
     for proxy in fleet.proxies {
         let step = || format!("{} to {version:?}", proxy.name);
         load.exclude(proxy).await.with_context(step)?;
@@ -49,6 +85,10 @@ async fn replace_all(fleet: &mut MixedVersions, load: &Load, version: Version) -
             .await
             .with_context(step)?;
         load.include_all();
+        check_denied(fleet, denied).with_context(step)?;
+        if (proxy.name, version) == ("p1", Current) {
+            deny_in_mixed_fleet(fleet)?;
+        }
         load.check().await.with_context(step)?;
     }
     for agent in ["a1", "a2"] {

@@ -14,6 +14,7 @@ pub(super) mod lines;
 mod listed;
 mod matches;
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use certs::{Kind, format_utc};
@@ -117,7 +118,11 @@ pub(super) fn run(args: &DenyArgs) -> Result<(), CliError> {
         let entries = lines.entries(&contact.client, &contact.cluster).await?;
         match key {
             Some(key) if args.remove => listed::lift(contact, key, &entries).await,
-            _ => deny(args, contact, key, &entries).await,
+            _ => {
+                let entries: BTreeSet<_> = entries.into_iter().map(|line| line.entry).collect();
+                let entries: Vec<_> = entries.into_iter().collect();
+                deny(args, contact, key, &entries).await
+            }
         }
     })
 }
@@ -170,16 +175,18 @@ async fn deny(
         ([entry], _) | (_, &[entry, ..]) => delivery::matches(client, entry).await,
         _ => None,
     };
+    // Other proxies could name any proxy, and so hide that it lacks the entry.
+    let own = match to_sign.first() {
+        Some(entry) => delivery::query(client, entry, false).await,
+        None => None,
+    };
     let unsaved = change.send(client).await?;
     if let Some(key) = key {
         records::store(key, change.signed.clone());
     }
     let mut delivery = change.wait(client, unsaved).await?;
-    let matched_proxies = found.iter().flat_map(matched_proxies);
-    let matched_proxies: Vec<&str> = matched_proxies.collect();
-    if !to_sign.is_empty() {
-        delivery.leave_out(&matched_proxies);
-    }
+    let denied: Vec<&str> = own.iter().flat_map(matched_proxies).collect();
+    delivery.leave_out(&denied);
     delivery.print()?;
     let mut errors = delivery.failures();
     if let [entry] = entries {

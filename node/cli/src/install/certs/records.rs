@@ -8,7 +8,7 @@ use std::sync::Arc;
 use certs::{Validity, format_utc};
 use mesh_config::{DenyEntry, DenyList, ProxySpec};
 use mesh_link::denied::{self, Authorities, DenialRole, Denials, FILE_NAME};
-use mesh_proto::denials::{Denial, Statement};
+use mesh_proto::denials::{Denial, Scope, Statement};
 
 use super::authority_dir::FoundAuthority;
 use super::{authority_error, now_secs, trust};
@@ -59,10 +59,9 @@ pub(super) fn unsaved(key: &FoundAuthority, new: Vec<Vec<u8>>) -> Result<Arc<Den
 
 /// Returns the entries that the file has with a signature, or none if it cannot be read.
 pub(super) fn signed_entries(key: &FoundAuthority) -> BTreeSet<DenyEntry> {
-    let listed = read(key, Vec::new()).map(|denials| denials.listed().denials);
+    let listed = read(key, Vec::new()).map(|denials| denials.listed(Scope::Signed).denials);
     let listed = listed.unwrap_or_default().into_iter();
     listed
-        .filter(|denial| denial.is_signed)
         .filter_map(|denial| DenyEntry::parse(&denial.entry, key.authority.cluster()).ok())
         .collect()
 }

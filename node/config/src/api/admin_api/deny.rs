@@ -57,6 +57,18 @@ pub struct ListedDenials {
     pub cluster: String,
     /// Sorted by their entries. Several can have the same one.
     pub denials: Vec<ListedDenial>,
+    /// The signed denials and the liftings in Base64, for a client that checks their signatures.
+    pub signed: Vec<String>,
+}
+
+/// The query of `GET /api/v1/deny/list`.
+#[derive(Debug, Serialize, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+pub struct DenyListQuery {
+    /// Leaves out the unsigned denials.
+    #[serde(default)]
+    pub signed: bool,
 }
 
 /// A denial in the cluster's list.

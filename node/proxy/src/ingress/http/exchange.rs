@@ -30,7 +30,7 @@ use super::respond::ErrorResponse;
 use super::route::Route;
 use super::upgrade::{AfterHttp, Upgrade};
 use super::upstream::ReservedConnections;
-use super::{Server, caching, path, pin_in_place, preflight};
+use super::{Server, caching, path, pin_in_place, preflight, sso};
 use crate::ingress::capacity::ConnectionSlots;
 use crate::ingress::tls::ClientTls;
 use crate::ingress::visitors::{Place, Usage};
@@ -161,6 +161,11 @@ impl Server {
         let is_http2 = request.version() == Version::HTTP_2;
         let page = PageRequest::of(&request);
         let mut cookies = Vec::new();
+        // The person may have been denied while this proxy was stopped.
+        let has_denials = &context.settings.has_peer_denials;
+        if !has_denials.is_cancelled() && sso::has_ticket(request.headers()) {
+            Box::pin(has_denials.cancelled()).await;
+        }
         let route = self.route(connection, &mut request, &access);
         let is_kube = match &route {
             Ok(route) => kube::is_target(&route.backend.target),

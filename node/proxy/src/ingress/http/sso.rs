@@ -20,7 +20,7 @@ mod state;
 mod tickets;
 
 pub(super) use self::at_login_host::LoginStep;
-pub(super) use self::at_site::{SiteLogin, answer_stray_ticket};
+pub(super) use self::at_site::{SiteLogin, answer_stray_ticket, has_ticket};
 pub(super) use self::tickets::{IDENTITY_FIELDS, TicketCache, Visitor};
 
 const LOGIN_PATH: &str = "/.well-known/mesh/login";

@@ -101,7 +101,7 @@ impl Snapshots {
         };
         // A follower of version 0.6.0 replaces its denials with those of the snapshot.
         if self.links.best(peer)?.denials.takes_only_lines() {
-            return encode(snapshot(config.deny.to_text()));
+            return encode(snapshot(config.deny.to_text_for_any_kind()));
         }
         let encoded = &mut offer.encoded[usize::from(has_keys)];
         if encoded.is_none() {

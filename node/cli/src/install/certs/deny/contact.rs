@@ -4,19 +4,22 @@
 //! further addresses, because each proxy has to show its certificate.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use certs::{Credentials, Kind, Request, Terms, Validity};
-use data_encoding::HEXLOWER;
+use data_encoding::{BASE64, HEXLOWER};
 use futures_util::{StreamExt as _, stream};
-use mesh_config::api::admin_api::{DenyScope, ListedDenial, ListedDenials};
+use mesh_config::api::admin_api::{DenyListQuery, DenyScope, ListedDenial, ListedDenials};
 use mesh_config::join::JoinFile;
 use mesh_config::{DenyEntry, DenyList};
+use mesh_link::denied::{Authorities, DenialRole, Denials};
+use mesh_proto::denials::Scope;
 use mesh_proto::name::Cluster;
 use mesh_quic::random::Random;
 
 use super::DenyArgs;
 use super::delivery::{self, LIST_PATH, SCOPE_PATH, TOO_OLD};
-use crate::client::admin::{AdminClient, ClientError};
+use crate::client::admin::{self, AdminClient, ClientError};
 use crate::install::certs::authority_dir::{self, FoundAuthority};
 use crate::install::certs::{authority_error, records};
 use crate::process::runtime::block_on;
@@ -59,8 +62,13 @@ pub(super) fn with_contact(
             Some(key) => args.admin.client_as(mint_user(key)?, proxies_near(key))?,
             None => args.admin.cluster_client()?,
         };
+        let search = Search {
+            key,
+            avoided,
+            needs_whole_list: args.list || args.remove,
+        };
         block_on(Box::pin(async {
-            let contact = Search { key, avoided }.run(client).await?;
+            let contact = search.run(client).await?;
             let result = work(&contact, key).await;
             contact.client.close().await;
             Ok(result)
@@ -107,6 +115,8 @@ fn proxies_near(key: &FoundAuthority) -> Vec<String> {
 struct Search<'a> {
     key: Option<&'a FoundAuthority>,
     avoided: Avoided<'a>,
+    /// A denial reads only the signed records, because a stolen proxy can make the others very many.
+    needs_whole_list: bool,
 }
 
 /// Why the command cannot use a node.
@@ -186,8 +196,12 @@ impl Search<'_> {
         &self,
         client: &AdminClient,
     ) -> Result<(Cluster, Vec<ListedDenial>), Unsuitable> {
-        let listed = client.get::<ListedDenials>(LIST_PATH).await;
-        let listed = listed.map_err(|error| self.explain(error))?;
+        let query = DenyListQuery {
+            signed: !self.needs_whole_list,
+        };
+        let path = admin::with_query(LIST_PATH, &query);
+        let listed = client.get::<ListedDenials>(&path).await;
+        let mut listed = listed.map_err(|error| self.explain(error))?;
         let cluster = match client.user_config() {
             Some(user) => user.credentials.identity().cluster.clone(),
             None => (listed.cluster.parse()).map_err(|error| Unsuitable::Failed(failed(error)))?,
@@ -198,6 +212,9 @@ impl Search<'_> {
                 key.dir.display(),
                 key.authority.cluster()
             ))));
+        }
+        if let Some(user) = client.user_config() {
+            verify(&mut listed, &user.credentials);
         }
         let Some(mut avoided) = (self.avoided)(&cluster) else {
             return Ok((cluster, listed.denials));
@@ -234,6 +251,43 @@ impl Search<'_> {
             None => error.into(),
         })
     }
+}
+
+/// Replaces the denials that a proxy calls signed with those whose signatures `credentials` trust, because operators
+/// give such lines to the key of the CA. Drops an unsigned copy with the id of a signed denial, which a lifting of the
+/// copy would end.
+fn verify(listed: &mut ListedDenials, credentials: &Arc<Credentials>) {
+    let records = listed.signed.iter();
+    let local = DenyList {
+        signed_records: records
+            .flat_map(|text| BASE64.decode(text.as_bytes()))
+            .collect(),
+        ..DenyList::default()
+    };
+    let cluster = credentials.identity().cluster.clone();
+    let authorities = Authorities::Own(credentials.clone());
+    let trusted = Denials::new(DenialRole::Agent, cluster, authorities, Arc::new(local));
+    let signed = trusted.listed(Scope::Signed).denials;
+
+    let id = |denial: &ListedDenial| (denial.entry.clone(), denial.nonce.clone());
+    let signed_ids: BTreeSet<_> = signed.iter().map(id).collect();
+    listed
+        .denials
+        .retain(|denial| !signed_ids.contains(&id(denial)));
+    let mut unknown = 0;
+    for denial in &mut listed.denials {
+        unknown += usize::from(std::mem::take(&mut denial.is_signed));
+    }
+    if unknown > 0 {
+        remark(&format!(
+            "warning: {unknown} denials have the signature of a CA that this command does not trust, and count as unsigned here: \
+             during a rotation, use a certificate file with both CAs\n"
+        ));
+    }
+    listed.denials.extend(signed);
+    listed
+        .denials
+        .sort_by(|one, other| one.entry.cmp(&other.entry));
 }
 
 /// Returns the name of the listener's proxy if an entry covers it. A listener shows no certificate, so the node is asked.

@@ -214,9 +214,7 @@ impl Delivery {
                 how_to_retire(name)
             ));
         }
-        if let [only] = saved[..]
-            && self.scope.signer != Some(true)
-        {
+        if let [only] = saved[..] {
             remark(&format!(
                 "note: only {only} has saved the change: keep its state directory until another proxy or a signer has connected\n"
             ));

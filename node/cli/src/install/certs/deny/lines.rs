@@ -1,6 +1,5 @@
 //! The entries that the operator has written, before the cluster is known.
 
-use std::collections::BTreeSet;
 use std::path::Path;
 
 use mesh_config::DenyEntry;
@@ -15,12 +14,21 @@ use crate::terminal::input::read_standard_input;
 /// More than the output of `--list` for a full list.
 const TEXT_BYTES_MAX: u64 = 128 << 20;
 
+/// Precedes the nonce at the end of a line of `--list`.
+pub(super) const NONCE_PREFIX: &str = "# id ";
+
 /// Stands for the cluster while only the syntax matters.
 const ANY_CLUSTER: &str = "own.invalid";
 
 /// Lines with a valid syntax, without their comments.
 #[derive(Default)]
-pub(in crate::install::certs) struct Lines(Vec<String>);
+pub(in crate::install::certs) struct Lines(Vec<Line<String>>);
+
+/// An entry, and the one denial of it that a line of `--list` names.
+pub(super) struct Line<E = DenyEntry> {
+    pub(super) entry: E,
+    pub(super) nonce: Option<u64>,
+}
 
 impl Lines {
     /// Takes the words of one entry, or `-` for standard input.
@@ -39,7 +47,10 @@ impl Lines {
             _ => {
                 let line = words.join(" ");
                 check(&line).map_err(usage)?;
-                Ok(Self(vec![line]))
+                Ok(Self(vec![Line {
+                    entry: line,
+                    nonce: None,
+                }]))
             }
         }
     }
@@ -63,6 +74,8 @@ impl Lines {
         }
         let mut lines = Vec::new();
         for (number, line) in (1..).zip(text.lines()) {
+            let nonce = line.rsplit_once(NONCE_PREFIX);
+            let nonce = nonce.and_then(|(_, number)| number.trim().parse().ok());
             let line = line.split('#').next().unwrap_or_default().trim();
             if !line.is_empty() {
                 check(line).map_err(|why| {
@@ -70,7 +83,10 @@ impl Lines {
                         "{place}, line {number}: {why}; nothing was changed"
                     ))
                 })?;
-                lines.push(line.to_owned());
+                lines.push(Line {
+                    entry: line.to_owned(),
+                    nonce,
+                });
             }
         }
         Ok(Self(lines))
@@ -94,21 +110,24 @@ impl Lines {
         cluster: &Cluster,
     ) -> impl Iterator<Item = DenyEntry> {
         let lines = self.0.iter();
-        lines.filter_map(move |line| DenyEntry::parse(line, cluster).ok())
+        lines.filter_map(move |line| DenyEntry::parse(&line.entry, cluster).ok())
     }
 
-    /// Returns each entry once. The signer supplies the names for email addresses.
+    /// Returns the entries. The signer supplies the names for email addresses.
     pub(super) async fn entries(
         &self,
         client: &AdminClient,
         cluster: &Cluster,
-    ) -> Result<Vec<DenyEntry>, CliError> {
-        let mut entries = BTreeSet::new();
+    ) -> Result<Vec<Line>, CliError> {
+        let mut lines = Vec::new();
         for line in &self.0 {
-            let line = client.resolve_address(line).await?;
-            entries.insert(DenyEntry::parse(&line, cluster).map_err(usage)?);
+            let text = client.resolve_address(&line.entry).await?;
+            lines.push(Line {
+                entry: DenyEntry::parse(&text, cluster).map_err(usage)?,
+                nonce: line.nonce,
+            });
         }
-        Ok(entries.into_iter().collect())
+        Ok(lines)
     }
 }
 

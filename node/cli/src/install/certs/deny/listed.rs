@@ -6,11 +6,12 @@ use mesh_config::api::admin_api::ListedDenial;
 use mesh_config::{DenyEntry, LINES_FILE_BYTES_MAX};
 use mesh_io::message::list_first;
 use mesh_link::denied::id_of;
-use mesh_proto::denials::{Denial, LIFTED_MAX, RecordId, Statement};
+use mesh_proto::denials::{Denial, LIFTED_MAX, RecordId, Scope, Statement};
 use mesh_proto::name::Cluster;
 
 use super::contact::Contact;
 use super::delivery::Change;
+use super::lines::{Line, NONCE_PREFIX};
 use crate::client::admin;
 use crate::install::certs::authority_dir::FoundAuthority;
 use crate::install::certs::records;
@@ -47,31 +48,42 @@ fn line(denial: &ListedDenial, cluster: &Cluster) -> String {
         "from"
     };
     let entry = entry.to_short(cluster);
-    format!("{entry}  # {kind} {}\n", plain(&denial.origin))
+    let origin = plain(&denial.origin);
+    let nonce = plain(&denial.nonce);
+    format!("{entry}  # {kind} {origin} {NONCE_PREFIX}{nonce}\n")
 }
 
-/// Lifts each known denial of the entries, and that which a line of a file would make.
+/// Lifts the denial that a line names. For a line without a nonce, lifts each known denial of its entry, and that which
+/// a line of a file would make.
 pub(super) async fn lift(
     contact: &Contact,
     key: &FoundAuthority,
-    entries: &[DenyEntry],
+    lines: &[Line],
 ) -> Result<(), CliError> {
     let cluster = &contact.cluster;
-    let wanted: BTreeSet<&DenyEntry> = entries.iter().collect();
-    let mut ids: BTreeSet<RecordId> = entries.iter().map(|entry| id_of(entry, 0)).collect();
+    let entries: BTreeSet<&DenyEntry> = lines.iter().map(|line| &line.entry).collect();
+    let whole = lines.iter().filter(|line| line.nonce.is_none());
+    let wanted: BTreeSet<&DenyEntry> = whole.map(|line| &line.entry).collect();
+    let id = |line: &Line| id_of(&line.entry, line.nonce.unwrap_or_default());
+    let mut ids: BTreeSet<RecordId> = lines.iter().map(id).collect();
     let mut listed = BTreeSet::new();
+    let mut remaining = BTreeSet::new();
     let mut has_line = false;
     // Another copy of the key may have lifted a denial that would otherwise stay in new join files.
-    let beside_key = records::read(key, Vec::new()).map(|denials| denials.listed().denials);
+    let beside_key =
+        records::read(key, Vec::new()).map(|denials| denials.listed(Scope::All).denials);
     let beside_key = beside_key.unwrap_or_default();
     for denial in contact.denials.iter().chain(&beside_key) {
         let entry = DenyEntry::parse(&denial.entry, cluster);
         let (Ok(entry), Ok(nonce)) = (entry, denial.nonce.parse()) else {
             continue;
         };
-        if wanted.contains(&entry) {
-            ids.insert(id_of(&entry, nonce));
+        let id = id_of(&entry, nonce);
+        if wanted.contains(&entry) || ids.contains(&id) {
+            ids.insert(id);
             has_line |= nonce == 0;
+        } else {
+            remaining.insert(entry.clone());
         }
         listed.insert(entry);
     }
@@ -86,17 +98,20 @@ pub(super) async fn lift(
     let delivery = change.wait(&contact.client, unsaved).await?;
     delivery.print()?;
 
-    let unknown = entries.iter().filter(|entry| !listed.contains(entry));
+    let unknown = entries
+        .iter()
+        .copied()
+        .filter(|entry| !listed.contains(entry));
     if let Some(unknown) = named(unknown, cluster) {
         remark(&format!(
             "warning: the list had no denial of {unknown}: write each entry as `mesh certs deny --list` prints it\n"
         ));
     }
-    let identities: BTreeSet<_> = entries.iter().filter_map(identity).collect();
+    let identities: BTreeSet<_> = entries.iter().copied().filter_map(identity).collect();
     let is_related = |entry: &&DenyEntry| {
-        !wanted.contains(entry) && identity(entry).is_some_and(|who| identities.contains(who))
+        entries.contains(entry) || identity(entry).is_some_and(|who| identities.contains(who))
     };
-    if let Some(related) = named(listed.iter().filter(is_related), cluster) {
+    if let Some(related) = named(remaining.iter().filter(is_related), cluster) {
         remark(&format!("note: the list still has {related}\n"));
     }
     if has_line {
@@ -136,7 +151,7 @@ mod tests {
         };
         assert_eq!(
             print("serial 4f", "signed by x\nproxy:p1 # signed"),
-            "serial 4f  # from signed by x?proxy:p1 ? signed\n"
+            "serial 4f  # from signed by x?proxy:p1 ? signed # id 1\n"
         );
         assert_eq!(
             print("user:a\nproxy:p1", ""),

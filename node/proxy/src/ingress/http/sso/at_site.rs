@@ -264,6 +264,11 @@ impl SiteLogin<'_> {
     }
 }
 
+/// Whether a request has a ticket, valid or not.
+pub(in crate::ingress::http) fn has_ticket(headers: &HeaderMap) -> bool {
+    stored_ticket(headers).is_some()
+}
+
 fn stored_ticket(headers: &HeaderMap) -> Option<Cow<'_, [u8]>> {
     let first = Cookie::Ticket
         .get(headers)
