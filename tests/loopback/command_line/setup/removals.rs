@@ -3,7 +3,7 @@
 use std::fs;
 use std::net::TcpListener;
 
-use anyhow::{Context as _, ensure};
+use anyhow::ensure;
 use mesh_harness::binary::Process;
 use mesh_harness::ports::free_port;
 use mesh_harness::{Result, probe};
