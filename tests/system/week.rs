@@ -183,6 +183,12 @@ impl Hosts<'_> {
         Ok(self.mesh(proxy, line)?.must()?.text())
     }
 
+    /// The option that selects the admin socket of a proxy.
+    fn admin_option(&self, proxy: usize) -> String {
+        let socket = self.files.state(proxy).join("admin.sock");
+        format!("--admin unix:{}", socket.display())
+    }
+
     /// The file that fills a disk.
     fn filler(&self, proxy: usize) -> PathBuf {
         self.files.state(proxy).join(".filler")
@@ -260,7 +266,8 @@ impl Driver for Hosts<'_> {
     }
 
     async fn deny(&mut self, proxy: usize, entry: &str) -> Result {
-        self.revoke(proxy, &format!("certs deny {entry}"))
+        let admin = self.admin_option(proxy);
+        self.revoke(proxy, &format!("certs deny {entry} {admin}"))
     }
 
     async fn recover(&mut self, from: Option<usize>) -> Result {
@@ -377,7 +384,11 @@ impl Driver for Hosts<'_> {
     }
 
     async fn status(&self, proxy: usize) -> Result<Value> {
-        let finished = self.mesh(proxy, "status --check --scope mesh --json")?;
+        let admin = self.admin_option(proxy);
+        let finished = self.mesh(
+            proxy,
+            &format!("status --check --scope mesh --json {admin}"),
+        )?;
         let status: Value = serde_json::from_slice(&finished.stdout).context(finished.stderr)?;
         let is_ok = status["problems"][0].is_null() && status["coverage"]["complete"] == true;
         ensure!(

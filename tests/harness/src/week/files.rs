@@ -79,7 +79,7 @@ pub fn write(file: &Path, content: impl AsRef<[u8]>) -> Result {
 /// The contents of files, by their paths below a directory.
 pub type Tree = BTreeMap<PathBuf, Vec<u8>>;
 
-/// Reads all files below a directory, except the hidden ones.
+/// Reads all files below a directory, except the hidden ones and sockets.
 pub fn read_tree(directory: &Path) -> Result<Tree> {
     let mut tree = Tree::new();
     for entry in fs::read_dir(directory)? {
@@ -94,7 +94,7 @@ pub fn read_tree(directory: &Path) -> Result<Tree> {
                     .into_iter()
                     .map(|(path, bytes)| (name.join(path), bytes)),
             );
-        } else {
+        } else if entry.file_type()?.is_file() {
             tree.insert(name, fs::read(entry.path())?);
         }
     }
