@@ -1,12 +1,13 @@
 //! Fetches the cluster's deny list from a proxy other than the one that the agent has.
 //!
 //! A revoked proxy withholds the record that denies it, and may claim to be the only proxy. The agent therefore dials
-//! its configured addresses itself: soon after its start if it has a single proxy, and then about once an hour.
+//! its configured addresses itself: about once an hour, and soon after its start if it has a single proxy.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
+use mesh_link::connect::Remote;
 use mesh_proto::name::NodeName;
 use rand::Rng as _;
 use rand::seq::SliceRandom as _;
@@ -23,6 +24,14 @@ const INTERVAL: RangeInclusive<Duration> = Duration::from_mins(45)..=Duration::f
 const DIALS_MIN: usize = 4;
 
 const DIALS_MAX: usize = 32;
+
+/// The configured addresses that a check dials.
+#[derive(Clone, Copy)]
+enum Addresses {
+    /// Each without a connection, once. A fleet that starts must not repeat its handshakes at a cluster's only proxy.
+    Unused,
+    All,
+}
 
 /// Runs the checks until the agent leaves.
 pub(super) async fn run(context: Arc<PoolContext>) {
@@ -41,12 +50,12 @@ async fn check_repeatedly(context: &PoolContext) {
     sleep(START_DELAY + rng.random_range(Duration::ZERO..=context.state.spread())).await;
     connected(context).await;
     if only_proxy(context).is_some() {
-        Box::pin(check(context)).await;
+        Box::pin(check(context, Addresses::Unused)).await;
     }
     loop {
         sleep(rng.random_range(INTERVAL)).await;
         connected(context).await;
-        Box::pin(check(context)).await;
+        Box::pin(check(context, Addresses::All)).await;
     }
 }
 
@@ -66,20 +75,26 @@ fn only_proxy(context: &PoolContext) -> Option<NodeName> {
 
 /// Dials one address after the other, until an exchange has succeeded. If the agent has a single proxy, that one does
 /// not count. If it has several, any proxy does, because they may be all that the cluster has.
-async fn check(context: &PoolContext) {
+async fn check(context: &PoolContext, addresses: Addresses) {
     let only = only_proxy(context);
     let mut remotes = connect::resolve_configured(context).await;
     remotes.shuffle(&mut context.random.generator());
     // The addresses of open connections come last, because they are the least likely to lead to another proxy.
     let connections = context.connections.all().into_iter();
     let in_use: Vec<_> = connections.map(|open| open.quic.remote_address()).collect();
-    remotes.sort_by_key(|remote| {
+    let is_in_use = |remote: &Remote| {
         remote
             .address
             .is_some_and(|address| in_use.contains(&address))
-    });
+    };
+    remotes.sort_by_key(is_in_use);
 
-    let dials = remotes.len().clamp(DIALS_MIN, DIALS_MAX);
+    let dials = match addresses {
+        Addresses::Unused => remotes
+            .partition_point(|remote| !is_in_use(remote))
+            .min(DIALS_MAX),
+        Addresses::All => remotes.len().clamp(DIALS_MIN, DIALS_MAX),
+    };
     for remote in remotes.iter().cycle().take(dials) {
         match connect::exchange_denials(context, remote.clone(), only.as_ref()).await {
             Ok(()) => return,

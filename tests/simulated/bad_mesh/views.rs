@@ -200,9 +200,9 @@ fn unannounced_proxy_stays_connected() -> Result {
                 "the agent closed the connection"
             );
         }
-        // Every three minutes, when the entry from the hello has expired. Four more look for another proxy's deny list.
+        // Every three minutes, when the entry from the hello has expired.
         let dials = rogue.accepted();
-        ensure!((2..=1 + 10 + 4).contains(&dials), "{dials} dials");
+        ensure!((2..=1 + 10).contains(&dials), "{dials} dials");
         assert_eq!(log.warnings(&[]).len(), 0);
         Ok(())
     })

@@ -91,6 +91,11 @@ pub async fn save_denials(
         } else {
             denials.to_file(Scope::Signed)
         };
+        // Renewals need the rest of the Secret.
+        ensure!(
+            content.len() <= DENIALS_BYTES_MAX,
+            "the signed records are too large for it: a rotation of the CA ends the liftings among them"
+        );
         let patch = json!({ "data": { denied::FILE_NAME: BASE64.encode(&content) } });
         let uri = uri_of(secret)?;
         request(kubernetes, Method::PATCH, &uri, serde_json::to_vec(&patch)?).await?;

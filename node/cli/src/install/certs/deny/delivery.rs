@@ -214,7 +214,9 @@ impl Delivery {
                 how_to_retire(name)
             ));
         }
-        if let [only] = saved[..] {
+        if let [only] = saved[..]
+            && self.scope.signer != Some(true)
+        {
             remark(&format!(
                 "note: only {only} has saved the change: keep its state directory until another proxy or a signer has connected\n"
             ));
@@ -238,7 +240,7 @@ impl Delivery {
                 "not confirmed at {name}: its list still differs after {DELIVERY_TIMEOUT:?}: `mesh status` there shows why"
             )),
             DenyDelivery::Unsupported => Some(format!(
-                "not {verb} at {name}: it runs version 0.6.0 or earlier: upgrade it, or make the change in its file of tls.deny"
+                "not {verb} at {name}: it runs version 0.6.0 or earlier, and has not saved the change: upgrade it, or make the change in its file of tls.deny"
             )),
         };
         self.scope.delivery.iter().filter_map(describe).collect()

@@ -15,7 +15,7 @@ use super::lines::{Line, NONCE_PREFIX};
 use crate::client::admin;
 use crate::install::certs::authority_dir::FoundAuthority;
 use crate::install::certs::records;
-use crate::terminal::error::CliError;
+use crate::terminal::error::{CliError, failed};
 use crate::terminal::print::{print_unrenamed, remark};
 
 /// The most entries that a message names.
@@ -96,7 +96,6 @@ pub(super) async fn lift(
     let unsaved = change.send(&contact.client).await?;
     records::store(key, change.signed.clone());
     let delivery = change.wait(&contact.client, unsaved).await?;
-    delivery.print()?;
 
     let unknown = entries
         .iter()
@@ -112,11 +111,17 @@ pub(super) async fn lift(
         entries.contains(entry) || identity(entry).is_some_and(|who| identities.contains(who))
     };
     if let Some(related) = named(remaining.iter().filter(is_related), cluster) {
+        if !entries.iter().any(|entry| listed.contains(*entry)) {
+            return Err(failed(format!(
+                "nothing was lifted, and the list still has {related}"
+            )));
+        }
         remark(&format!("note: the list still has {related}\n"));
     }
+    delivery.print()?;
     if has_line {
         remark(
-            "note: a line in a file of tls.deny still applies at its own node: delete it there too\n",
+            "note: a line in a file of tls.deny still applies at its own node: delete it there too; `mesh status` at each proxy names such lines\n",
         );
     }
     admin::join_errors(&delivery.failures()).map_err(CliError::Failed)
