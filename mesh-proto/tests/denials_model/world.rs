@@ -30,7 +30,7 @@ struct Node {
     list: DenialList,
     model: Model,
     backup: (Vec<Record>, Model),
-    /// Its `tls.deny`, from which nobody deletes.
+    /// Its `tls.deny`, which keeps all its lines.
     lines: BTreeSet<&'static str>,
     /// Whether it must have [`World::promised`].
     is_complete: bool,

@@ -289,6 +289,8 @@ async fn each_proxy_checks_the_rights_of_the_caller() -> Result {
     // The third proxy is in `proxy.peers`, but was never a member.
     let unreached = format!("{} is missing", fleet.proxies[2].quic);
     until_line(&fleet, "status", &["incomplete", &unreached]).await?;
+    // A lifted line applies only at the proxy that has it.
+    command(&fleet, None, "certs deny --remove user:root --dir .", 0)?;
     let _third = third.start()?;
     until_line(&fleet, "status", &["proxy-3 ", "serving"]).await?;
     let text = command(&fleet, Some("root"), "status", 0)?;

@@ -65,6 +65,10 @@ fn with_later_additions(frame: Vec<u8>, sent: &Mutex<BTreeSet<u16>>) -> Vec<u8> 
     let Ok(header) = FrameHeader::decode(*header, body.len()) else {
         return frame;
     };
+    // The `ext` of `Members` is never empty, but the digest of an empty deny list ends with a zero too.
+    if header.kind == 0x0304 && count == 0 {
+        return frame;
+    }
     let body = [rest, &[count + 1], entries, &LATER_ENTRY].concat();
     let unknown = b"of a later version";
     let extra = FrameHeader {

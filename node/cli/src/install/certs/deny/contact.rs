@@ -200,7 +200,14 @@ impl Search<'_> {
             signed: !self.needs_whole_list,
         };
         let path = admin::with_query(LIST_PATH, &query);
-        let listed = client.get::<ListedDenials>(&path).await;
+        let mut listed = client.get::<ListedDenials>(&path).await;
+        // A refusal must name the right that a denial needs, and not `read`.
+        if !self.needs_whole_list
+            && matches!(listed, Err(ClientError::Refused { .. }))
+            && let Err(error) = client.get::<DenyScope>(SCOPE_PATH).await
+        {
+            listed = Err(error);
+        }
         let mut listed = listed.map_err(|error| self.explain(error))?;
         let cluster = match client.user_config() {
             Some(user) => user.credentials.identity().cluster.clone(),

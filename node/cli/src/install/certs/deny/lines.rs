@@ -17,7 +17,7 @@ const TEXT_BYTES_MAX: u64 = 128 << 20;
 /// Precedes the nonce at the end of a line of `--list`.
 pub(super) const NONCE_PREFIX: &str = "# id ";
 
-/// Stands for the cluster while only the syntax matters.
+/// Replaces the name of the cluster while only the syntax matters.
 const ANY_CLUSTER: &str = "own.invalid";
 
 /// Lines with a valid syntax, without their comments.
