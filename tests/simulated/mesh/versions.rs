@@ -52,7 +52,7 @@ fn with_later_additions(frame: Vec<u8>, sent: &Mutex<BTreeSet<u16>>) -> Vec<u8> 
         (146, &[7, 2, 32]),
         (103, &[3, 2, 32]),
         (54, &[2, 2, 32]),
-        (9, &[2, 3, 4]),
+        (9, &[2, 5, 0]),
         (1, &[0]),
     ];
     let parts = starts.into_iter().find_map(|(ext_bytes, start)| {
