@@ -213,9 +213,9 @@ fn only_a_lifting_ends_a_denial() -> Result {
         *world.settings(proxies[0]) = without_entry;
         world.reload(proxies[0])?;
         world.run_for(90 * SECOND).await;
-        for index in 0..3 {
+        for (index, proxy) in proxies.iter().enumerate() {
             ensure!(!fleet.admits(world, index).await?, "proxy {index}");
-            assert_eq!(differing(world, proxies[index])?, "");
+            assert_eq!(differing(world, *proxy)?, "");
         }
 
         // Neither the saved list nor the stale line of a stopped proxy undoes the lifting for the others.
