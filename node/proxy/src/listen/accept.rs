@@ -25,7 +25,7 @@ use mesh_proto::denials::Scope;
 use mesh_proto::principal::Principal;
 use mesh_proto::transport_selection::PacketTransport;
 use mesh_proto::wire::{AgentFrame, Open, PeerFrame};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::OwnedSemaphorePermit;
 use tracing::field::{Empty, display};
 use tracing::{Instrument as _, Span};
 
@@ -40,10 +40,6 @@ use crate::context::settings::ProxySettings;
 use crate::peers::Peers;
 
 const LOG_TARGET: &str = "node::proxy::accept";
-
-/// The most denied connections whose first stream [`QuicAcceptor::serve_denied`] awaits at once. Further ones are closed
-/// at once.
-pub(crate) const DENIED_HELLOS_MAX: usize = 16;
 
 /// Takes a connection from its first packet to the server for its protocol. All endpoints of a proxy share one
 /// acceptor.
@@ -62,8 +58,6 @@ pub(crate) struct QuicAcceptor {
     pub(crate) metrics: Arc<ProxyMetrics>,
     pub(crate) node_metrics: NodeMetrics,
     pub(crate) admission: Arc<Admission>,
-    /// Has [`DENIED_HELLOS_MAX`] permits.
-    pub(crate) denied_hellos: Semaphore,
     pub(crate) agents: AgentServer,
     pub(crate) users: Arc<UserServer>,
     pub(crate) peers: Arc<Peers>,
@@ -271,7 +265,9 @@ impl QuicAcceptor {
             return None;
         }
 
-        let _waiting = self.denied_hellos.try_acquire().ok()?;
+        let _waiting = self
+            .admission
+            .enter_denied(identity, &self.settings.cluster)?;
         let (send, mut recv) = denied.accept_bi().await.ok()?;
         let mut reader = FrameReader::default();
         let open = reader.next(&mut recv).await;

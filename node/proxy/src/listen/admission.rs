@@ -25,6 +25,9 @@ use crate::context::rate::{Limiter, limiter};
 /// So do all machines together that share an *enrolment file*, a credential to request a first certificate.
 const SHARE: usize = 8;
 
+/// The most connections of a denied identity that wait for their first stream. Further ones are closed at once.
+const DENIED_MAX: usize = 4;
+
 /// Limits the handshakes of one transport. [`Admission`] has one for UDP, and the WebSocket listener has its own.
 #[derive(Debug)]
 pub(crate) struct HandshakeRate(Limiter);
@@ -98,12 +101,17 @@ impl Admission {
     /// Counts one more connection of `identity`. Returns `None` at the limit. All proxies of another cluster than `own`
     /// count as one identity, because that cluster decides their number and names.
     pub(crate) fn enter(&self, identity: &Identity, own: &Cluster) -> Option<IdentitySlot<'_>> {
-        let key = if identity.cluster == *own {
-            format!("{}:{}", identity.kind.as_str(), identity.name)
-        } else {
-            format!("cluster:{}", identity.cluster)
-        };
-        self.count(key, self.limit_of(identity))
+        self.count(key_of(identity, own), self.limit_of(identity))
+    }
+
+    /// Like [`Self::enter`], for a denied certificate. A thief takes no room from its replacement, nor from the denied
+    /// agents that have yet to learn of a revoked proxy.
+    pub(crate) fn enter_denied(
+        &self,
+        identity: &Identity,
+        own: &Cluster,
+    ) -> Option<IdentitySlot<'_>> {
+        self.count(format!("denied {}", key_of(identity, own)), DENIED_MAX)
     }
 
     /// The most connections of `identity`.
@@ -151,6 +159,14 @@ impl Drop for IdentitySlot<'_> {
                 by_identity.remove(&self.key);
             }
         }
+    }
+}
+
+fn key_of(identity: &Identity, own: &Cluster) -> String {
+    if identity.cluster == *own {
+        format!("{}:{}", identity.kind.as_str(), identity.name)
+    } else {
+        format!("cluster:{}", identity.cluster)
     }
 }
 

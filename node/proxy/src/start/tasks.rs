@@ -11,7 +11,6 @@ use mesh_pool::metrics::AgentMetrics;
 use mesh_pool::tunnel::PoolParts;
 use prometheus::Registry;
 use tokio::runtime::Handle;
-use tokio::sync::Semaphore;
 
 use crate::Proxy;
 use crate::acme::{self, AcmeContext};
@@ -24,7 +23,7 @@ use crate::health::imbalance::ImbalanceMonitor;
 use crate::health::isolation::IsolationMonitor;
 use crate::health::sites::SiteMonitor;
 use crate::health::{agent_gauges, agent_problems};
-use crate::listen::accept::{DENIED_HELLOS_MAX, QuicAcceptor};
+use crate::listen::accept::QuicAcceptor;
 use crate::listen::admission::Admission;
 use crate::peers::Peers;
 use crate::peers::join::JoinMonitor;
@@ -46,7 +45,6 @@ impl Proxy {
             metrics: self.env.metrics.clone(),
             node_metrics: self.env.node_metrics.clone(),
             admission,
-            denied_hellos: Semaphore::new(DENIED_HELLOS_MAX),
             agents: AgentServer {
                 env: self.env.clone(),
                 settings: self.settings.clone(),
