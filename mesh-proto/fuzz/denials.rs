@@ -51,7 +51,10 @@ pub(crate) fn denials(data: &[u8]) {
             DenialFrame::End => {}
         }
     }
-    for denial in list.signed_denials().chain(list.unsigned_denials()) {
+    for denial in list.signed_denials() {
+        assert!(!list.is_lifted(denial.signed_id(|bytes| PlainRules.hash(bytes))));
+    }
+    for denial in list.unsigned_denials() {
         assert!(!list.is_lifted(denial.id(|bytes| PlainRules.hash(bytes))));
     }
 }

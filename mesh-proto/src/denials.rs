@@ -58,10 +58,17 @@ impl Denial {
         }
     }
 
-    /// Returns the id by which a lifting names it. The origin does not count.
+    /// Returns the id by which a lifting names it without a signature. The origin does not count.
     #[must_use]
     pub fn id(&self, hash: impl Fn(&[u8]) -> u128) -> RecordId {
         hash(format!("denial {} {}", self.nonce, self.entry).as_bytes())
+    }
+
+    /// Like [`Self::id`], with a signature. The ids differ because anyone can make an unsigned copy of a signed denial,
+    /// and an operator who lifts that copy must not admit a revoked proxy.
+    #[must_use]
+    pub fn signed_id(&self, hash: impl Fn(&[u8]) -> u128) -> RecordId {
+        hash(format!("signed denial {} {}", self.nonce, self.entry).as_bytes())
     }
 
     fn has_plain_origin(&self) -> bool {
@@ -169,6 +176,13 @@ pub struct Summary {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
+struct UnsignedRecord {
+    denial: Denial,
+    /// The number of unsigned denials that this copy of the list has taken before.
+    arrival: u64,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
 struct SignedRecord {
     bytes: Vec<u8>,
     statement: Statement,
@@ -180,7 +194,8 @@ struct SignedRecord {
 /// CA that has signed a record, takes anything away.
 #[derive(Debug, Clone, Default)]
 pub struct DenialList {
-    unsigned: BTreeMap<RecordId, Denial>,
+    unsigned: BTreeMap<RecordId, UnsignedRecord>,
+    arrivals: u64,
     signed: BTreeMap<RecordId, SignedRecord>,
     lifted: BTreeSet<RecordId>,
     digests: BTreeMap<u16, u128>,
@@ -243,7 +258,9 @@ impl DenialList {
         if self.unsigned.len() >= limit {
             return Err(RecordError::Full);
         }
-        self.unsigned.insert(id, denial);
+        let arrival = self.arrivals;
+        self.arrivals += 1;
+        self.unsigned.insert(id, UnsignedRecord { denial, arrival });
         self.changed.insert(BUCKETS + bucket_of(id));
         Ok(true)
     }
@@ -278,7 +295,7 @@ impl DenialList {
             return false;
         };
         self.signed_denials()
-            .any(|denial| ids.contains(&denial.id(|bytes| rules.hash(bytes))))
+            .any(|denial| ids.contains(&denial.signed_id(|bytes| rules.hash(bytes))))
     }
 
     fn lift(&mut self, ids: &[RecordId], rules: &dyn Rules) {
@@ -307,12 +324,32 @@ impl DenialList {
 
     /// Returns the denials that must not count against a proxy of the cluster.
     pub fn unsigned_denials(&self) -> impl Iterator<Item = &Denial> {
-        self.unsigned.values()
+        self.unsigned.values().map(|record| &record.denial)
     }
 
     /// Returns the signed records in the form of [`Record::Signed`].
     pub fn signed_records(&self) -> impl Iterator<Item = &[u8]> {
         self.signed.values().map(|record| &record.bytes[..])
+    }
+
+    /// Returns all records in the order in which they get room in a limited store.
+    ///
+    /// Signed denials come first, the shortest first, because a sender can pad them. Unsigned denials follow by their
+    /// age, so that a flood displaces none. Liftings come last: without them, a node only denies too much.
+    #[must_use]
+    pub fn records_by_importance(&self) -> Vec<Record> {
+        let (mut denials, liftings): (Vec<_>, Vec<_>) = (self.signed.values())
+            .partition(|record| matches!(record.statement, Statement::Deny(_)));
+        denials.sort_by_key(|record| record.bytes.len());
+        let mut unsigned: Vec<_> = self.unsigned.values().collect();
+        unsigned.sort_unstable_by_key(|record| record.arrival);
+
+        let of_signed = |record: &SignedRecord| Record::Signed(record.bytes.clone());
+        let of_unsigned = |record: &UnsignedRecord| Record::Unsigned(record.denial.clone());
+        (denials.into_iter().map(of_signed))
+            .chain(unsigned.into_iter().map(of_unsigned))
+            .chain(liftings.into_iter().map(of_signed))
+            .collect()
     }
 
     /// Whether a lifting names this id.
@@ -373,7 +410,7 @@ impl DenialList {
             let records = self.signed.range(ids).map(|(_, record)| &record.bytes);
             records.cloned().map(Record::Signed).collect()
         } else {
-            let denials = self.unsigned.range(ids).map(|(_, denial)| denial);
+            let denials = self.unsigned.range(ids).map(|(_, record)| &record.denial);
             denials.cloned().map(Record::Unsigned).collect()
         }
     }
@@ -395,7 +432,7 @@ impl DenialList {
 }
 
 fn is_lifted(statement: &Statement, lifted: &BTreeSet<RecordId>, rules: &dyn Rules) -> bool {
-    matches!(statement, Statement::Deny(denial) if lifted.contains(&denial.id(|bytes| rules.hash(bytes))))
+    matches!(statement, Statement::Deny(denial) if lifted.contains(&denial.signed_id(|bytes| rules.hash(bytes))))
 }
 
 fn bucket_count(scope: Scope) -> u16 {

@@ -22,9 +22,8 @@ fn signed(nonce: usize) -> Record {
 }
 
 fn lifting(nonces: &[u64]) -> Record {
-    let ids = nonces
-        .iter()
-        .map(|nonce| denial("serial 4f", *nonce).id(hash));
+    let denials = nonces.iter().map(|nonce| denial("serial 4f", *nonce));
+    let ids = denials.flat_map(|denial| [denial.id(hash), denial.signed_id(hash)]);
     Record::Signed(sign(0, &Statement::Lift(ids.collect())))
 }
 
@@ -87,6 +86,29 @@ fn a_full_list_loses_nothing_to_a_restart_or_a_rotation() {
     list.check_signatures(&ToyRules(1..=1));
     assert_eq!(list.unsigned_denials().count(), UNSIGNED_MAX + 2);
     assert_ne!(list.digests(Scope::All, &RULES).unsigned, Some(0));
+}
+
+#[test]
+fn the_lifting_of_an_unsigned_copy_leaves_the_signed_denial() {
+    let of_copy = Statement::Lift(vec![denial("serial 4f", 1).id(hash)]);
+    let mut list = DenialList::default();
+    for record in [signed(1), unsigned(1), Record::Signed(sign(0, &of_copy))] {
+        assert_eq!(list.insert(record, &RULES), Ok(true));
+    }
+    assert_eq!(list.unsigned_denials().count(), 0);
+    assert_eq!(list.signed_denials().count(), 1);
+}
+
+#[test]
+fn a_limited_store_keeps_signed_denials_and_then_the_oldest() {
+    let mut list = list_of(20, unsigned);
+    for record in [lifting(&[0]), signed(1_000), signed(100)] {
+        assert_eq!(list.insert(record, &RULES), Ok(true));
+    }
+    let mut expected = vec![signed(100), signed(1_000)];
+    expected.extend((1..20).map(unsigned));
+    expected.push(lifting(&[0]));
+    assert_eq!(list.records_by_importance(), expected);
 }
 
 #[test]

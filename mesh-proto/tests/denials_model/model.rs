@@ -24,8 +24,9 @@ impl Fact {
             Self::Unsigned(key) => Record::Unsigned(of_key(key)),
             Self::Signed(ca, key) => Record::Signed(sign(*ca, &Statement::Deny(of_key(key)))),
             Self::Lifting(ca, keys) => {
-                let ids = keys.iter().map(|key| of_key(key).id(hash)).collect();
-                Record::Signed(sign(*ca, &Statement::Lift(ids)))
+                let denials = keys.iter().map(of_key);
+                let ids = denials.flat_map(|denial| [denial.id(hash), denial.signed_id(hash)]);
+                Record::Signed(sign(*ca, &Statement::Lift(ids.collect())))
             }
         }
     }

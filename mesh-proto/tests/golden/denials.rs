@@ -116,6 +116,8 @@ fn the_status_in_each_frame() {
 fn ids_and_statements() {
     let is_pinned = |bytes: &[u8]| u128::from(bytes == b"denial 300 serial 4f");
     assert_eq!(denial().id(is_pinned), 1);
+    let is_pinned = |bytes: &[u8]| u128::from(bytes == b"signed denial 300 serial 4f");
+    assert_eq!(denial().signed_id(is_pinned), 1);
     for (statement, json) in [
         (
             Statement::Deny(denial()),

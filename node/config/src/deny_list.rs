@@ -386,4 +386,21 @@ mod tests {
             assert_eq!(list.covers(&certificate), is_covered, "{lines}");
         }
     }
+
+    #[test]
+    fn an_unsigned_serial_never_becomes_a_line_that_could_deny_a_proxy() {
+        let entries = |lines: &[&str]| lines.iter().map(|line| parse(line).unwrap()).collect();
+        let list = DenyList {
+            shared: Some(Arc::new(SharedDenials {
+                cluster: "example.com".parse().unwrap(),
+                signed: entries(&["serial 02"]),
+                unsigned: entries(&["serial 03", "user:bob"]),
+            })),
+            ..DenyList::from_entries(entries(&["serial 01"]))
+        };
+        assert_eq!(
+            list.to_text_for_any_kind(),
+            DenyList::from_entries(entries(&["serial 01", "serial 02", "user:bob"])).to_text()
+        );
+    }
 }

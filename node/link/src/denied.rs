@@ -23,7 +23,7 @@ use rustls_pki_types::CertificateDer;
 
 pub use self::list::{AddEntryError, DenialRole, Denials};
 pub use self::matches::matches;
-pub use self::rules::{Authorities, id_of, sign};
+pub use self::rules::{Authorities, id_of, sign, signed_id_of};
 pub use self::storage::FILE_NAME;
 use crate::connections::TrackedConnection;
 use crate::quic::{Connection, identity};

@@ -4,13 +4,14 @@ use std::fs::{self, File};
 use std::path::PathBuf;
 
 use anyhow::{Context as _, ensure};
-use certs::Kind;
+use certs::{Kind, Request, Terms, Validity};
 use mesh_harness::access::EVERYONE;
 use mesh_harness::binary::{self, Process};
 use mesh_harness::command_line::checked;
 use mesh_harness::pki::Pki;
 use mesh_harness::processes::{CLUSTER, Fleet, SHORT_TIMERS};
-use mesh_harness::{Result, http, probe};
+use mesh_harness::{Result, http, probe, quic};
+use mesh_proto::wire::{ALPN_AGENT, Answer, Open, OpenControl};
 
 const ADMIN: &str = "--identity admin.pem";
 const KEY: &str = "--dir .";
@@ -177,6 +178,38 @@ fn only_the_key_lifts_even_when_all_administrators_are_denied() -> Result {
     cluster.refuses(1, "admin")
 }
 
+/// A stolen proxy sees this certificate, and could deny it before the command has revoked that proxy.
+#[test]
+fn no_entry_covers_the_certificate_that_the_key_issues_for_a_command() -> Result {
+    let cluster = Cluster::start()?;
+    let request = Request::new(Kind::User, "key".parse()?, Validity::days(1)?);
+    let mut terms = Terms::default();
+    terms.has_authority_key = true;
+    let issued = cluster.0.pki.authority().issue_with(&request, &terms)?;
+    let [file, _] = issued.save(cluster.0.dir())?;
+    let serial = certs::inspect_file(&file)?.remove(0).serial;
+    cluster.deny(0, &format!("serial {serial} {ADMIN}"), 0, BOTH)?;
+    cluster.deny(0, &format!("user:key {ADMIN}"), 0, BOTH)?;
+    cluster.deny(1, "user:bob --identity key.pem", 0, BOTH)?;
+    cluster.refuses(0, "bob")
+}
+
+#[test]
+fn a_line_of_the_list_lifts_only_its_own_denial() -> Result {
+    let cluster = Cluster::start()?;
+    cluster.deny(0, &format!("user:bob {ADMIN}"), 0, BOTH)?;
+    cluster.0.write("input", &cluster.list(0)?)?;
+    cluster.deny(0, &format!("user:bob {ADMIN}"), 0, BOTH)?;
+    let lift = format!("--remove - {KEY}");
+    cluster.deny(0, &lift, 0, "the list still has user:bob")?;
+    assert_eq!(cluster.list(1)?.lines().count(), 1);
+
+    cluster.deny(0, &lift, 1, "nothing was lifted")?;
+    let other_form = format!("--remove user:bob issued-before 2026-01-01T00:00:00Z {KEY}");
+    cluster.deny(0, &other_form, 1, "nothing was lifted")?;
+    cluster.refuses(1, "bob")
+}
+
 #[test]
 fn only_the_key_denies_a_proxy_and_never_the_last_one() -> Result {
     let mut cluster = Cluster::start()?;
@@ -212,6 +245,46 @@ fn only_the_key_denies_a_proxy_and_never_the_last_one() -> Result {
     let lift = format!("--remove proxy:proxy-2 {KEY}");
     cluster.deny(0, &lift, 0, "lifted at proxy-1")?;
     cluster.proxy(0)?.wait_for_logs("connected to a peer", 2)
+}
+
+#[test]
+fn a_revoked_proxy_cannot_mislead_a_lifting() -> Result {
+    let mut cluster = Cluster::start()?;
+    cluster.deny(0, &format!("proxy:proxy-2 {KEY}"), 0, "denied at proxy-1\n")?;
+
+    // It can make an unsigned copy of its revocation, with the same nonce.
+    let copy = cluster.list(0)?.replace("# signed by", "# from");
+    cluster.0.write("input", &copy)?;
+    cluster.deny(0, &format!("--remove - {KEY}"), 1, "nothing was lifted")?;
+    ensure!(cluster.list(0)?.starts_with("proxy:proxy-2  # signed by"));
+
+    // It neither supplies the list nor confirms a lifting.
+    cluster.stop_proxy(0)?;
+    for words in ["--list", "--remove -"] {
+        let error = cluster.deny(1, &format!("{words} {KEY}"), 1, "proxy-2")?;
+        ensure!(error.contains("nothing was changed"), "{error}");
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn the_idle_connections_of_a_denied_node_keep_no_other_from_the_list() -> Result {
+    let cluster = Cluster::start()?;
+    cluster.0.write("input", "agent:thief\nagent:a1\n")?;
+    cluster.deny(0, &format!("- {ADMIN}"), 0, BOTH)?;
+    let address = cluster.0.proxies[0].quic;
+    let thief = cluster.0.pki.issue(Kind::Agent, "thief")?;
+    let mut idle = Vec::new();
+    for _ in 0..32 {
+        idle.push(quic::connect(address, &thief, ALPN_AGENT).await?);
+    }
+    let agent = cluster.0.pki.issue(Kind::Agent, "a1")?;
+    let agent = quic::connect(address, &agent, ALPN_AGENT).await?;
+    let open = Open::Control(OpenControl::for_denials());
+    let (answer, ..) = quic::ask(&agent.connection, &open).await?;
+    ensure!(matches!(answer, Answer::Opened(opened) if opened.exchanges_denials()));
+    drop(idle);
+    Ok(())
 }
 
 #[test]

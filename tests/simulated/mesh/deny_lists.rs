@@ -55,12 +55,8 @@ async fn deny_signed(world: &World, proxy: NodeId, entry: &str) -> Result {
 /// Lifts the denial of a line, or that of [`deny_signed`].
 pub(super) async fn lift(world: &World, proxy: NodeId, entry: &str) -> Result {
     let entry = DenyEntry::parse(entry, &world.cluster().parse()?)?;
-    submit(
-        world,
-        proxy,
-        &Statement::Lift(vec![denied::id_of(&entry, 0)]),
-    )
-    .await
+    let ids = vec![denied::id_of(&entry, 0), denied::signed_id_of(&entry, 0)];
+    submit(world, proxy, &Statement::Lift(ids)).await
 }
 
 fn is_ready(world: &World, proxy: NodeId) -> bool {
@@ -74,6 +70,15 @@ fn without_digests(frame: Vec<u8>) -> Vec<u8> {
     edit_frame(frame, |decoded| match decoded {
         PeerFrame::Hello(hello) => hello.ext.clear(),
         PeerFrame::Changed(changed) => changed.ext.retain(|(tag, _)| *tag == 1),
+        PeerFrame::TakenForDead(_) => {}
+    })
+}
+
+/// Removes the status of the cluster's list from the frames to peers, as version 0.6.0 sends them.
+pub(super) fn without_denial_status(frame: Vec<u8>) -> Vec<u8> {
+    edit_frame(frame, |decoded| match decoded {
+        PeerFrame::Hello(hello) => hello.ext.retain(|(tag, _)| *tag != 16),
+        PeerFrame::Changed(changed) => changed.ext.retain(|(tag, _)| *tag != 16),
         PeerFrame::TakenForDead(_) => {}
     })
 }

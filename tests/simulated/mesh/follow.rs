@@ -5,6 +5,7 @@ mod hosts;
 mod recovery;
 
 use std::fs;
+use std::sync::Arc;
 
 use anyhow::ensure;
 use mesh_config::api::admin_api::FollowerState;
@@ -13,7 +14,7 @@ use mesh_harness::sim::{Service, run};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use self::hosts::{FOLLOWER, Hosts, SOURCE, WEB, obstruct, tokens};
-use crate::mesh::deny_lists::lift;
+use crate::mesh::deny_lists::{lift, without_denial_status};
 use crate::mesh::support::{SECOND, connected_agent_at};
 
 fn states(hosts: &Hosts<'_>) -> Result<Vec<FollowerState>> {
@@ -325,9 +326,39 @@ fn the_denials_in_a_snapshot_of_the_last_release_keep_applying() -> Result {
                 ensure!(peers.len() == 1 && peers[0].name == "proxy-1");
                 hosts.stop(1).await?;
             }
+
+            // A lifted line must not return when a rotation of the CA ends the lifting.
+            lift(hosts.world, hosts.proxies[0], "user:alice").await?;
+            hosts.restart(1).await?;
+            hosts.world.run_for(10 * SECOND).await;
+            let saved = fs::read_to_string(hosts.saved(1)?)?;
+            ensure!(saved.contains(r#""deny": "proxy:proxy-3\n""#), "{saved}");
             Ok(())
         },
     )
+}
+
+#[test]
+fn the_first_snapshot_of_a_follower_denies_no_proxy() -> Result {
+    let name = "the_first_snapshot_of_a_follower_denies_no_proxy";
+    run(name, async |world| {
+        let mut hosts = Hosts::start(world, 3).await?;
+        hosts.stop(1).await?;
+        fs::remove_file(hosts.saved(1)?)?;
+        hosts.change(0, "denied", "proxy:proxy-3\n").await?;
+        // The source then writes its lines into the snapshot.
+        let hooks = hosts.world.hooks(hosts.proxies[1]);
+        hooks.on_frame = Some(Arc::new(without_denial_status));
+        hosts.restart(1).await?;
+        hosts.world.run_for(60 * SECOND).await;
+
+        let saved = fs::read_to_string(hosts.saved(1)?)?;
+        ensure!(
+            saved.contains("web.tokens") && !saved.contains("proxy-3"),
+            "{saved}"
+        );
+        Ok(())
+    })
 }
 
 #[test]

@@ -18,7 +18,6 @@ use mesh_io::disk::write_in_time;
 use mesh_io::http::fetch;
 use mesh_link::denied::{self, Denials};
 use mesh_link::renewal;
-use mesh_proto::denials::Scope;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
 use serde::Deserialize;
@@ -80,28 +79,16 @@ pub async fn save_denials(
     let merge = move || match list.merge_file(&path) {
         Err(error) if error.kind() != io::ErrorKind::InvalidData => Err(error),
         // A damaged list is replaced.
-        Ok(()) | Err(_) => Ok(list.to_file(Scope::All)),
+        Ok(()) | Err(_) => Ok(list.to_file(DENIALS_BYTES_MAX)),
     };
-    let content = write_in_time(mounted, merge).await?;
+    let (content, omitted) = write_in_time(mounted, merge).await?;
     let saved = async {
-        // Unsigned entries must not take the room of the signed records.
-        let is_whole = content.len() <= DENIALS_BYTES_MAX;
-        let content = if is_whole {
-            content
-        } else {
-            denials.to_file(Scope::Signed)
-        };
-        // Renewals need the rest of the Secret.
-        ensure!(
-            content.len() <= DENIALS_BYTES_MAX,
-            "the signed records are too large for it: a rotation of the CA ends the liftings among them"
-        );
         let patch = json!({ "data": { denied::FILE_NAME: BASE64.encode(&content) } });
         let uri = uri_of(secret)?;
         request(kubernetes, Method::PATCH, &uri, serde_json::to_vec(&patch)?).await?;
         ensure!(
-            is_whole,
-            "it has room only for the signed records: lift entries with `mesh certs deny --remove`"
+            omitted == 0,
+            "it has no room for {omitted} of the denials: lift entries with `mesh certs deny --remove`"
         );
         Ok(())
     };

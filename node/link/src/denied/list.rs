@@ -206,6 +206,11 @@ impl Denials {
         self.commit();
     }
 
+    /// Whether a lifting names the denial that a line with this entry makes.
+    pub fn is_line_lifted(&self, entry: &DenyEntry) -> bool {
+        self.state.lock().list.is_lifted(id_of(entry, 0))
+    }
+
     /// Adds unsigned denials on behalf of `who`, and signed records. Waits until they are saved. `nonce` is random.
     ///
     /// # Errors
@@ -278,10 +283,14 @@ impl Denials {
         if !std::mem::take(&mut state.is_changed) {
             return false;
         }
+        let list = &state.list;
+        state
+            .inherited
+            .retain(|entry| !list.is_lifted(id_of(entry, 0)));
         let cluster = &state.rules.cluster;
         let parse = |denial: &Denial| DenyEntry::parse(&denial.entry, cluster).ok();
         let signed = state.list.signed_denials().filter_map(parse);
-        let signed = signed.chain(state.inherited_in_force().cloned()).collect();
+        let signed = signed.chain(state.inherited.iter().cloned()).collect();
         let unsigned = state.list.unsigned_denials().filter_map(parse).collect();
         state.shared = Some(Arc::new(SharedDenials {
             cluster: cluster.clone(),
@@ -422,11 +431,6 @@ impl State {
             .is_some_and(|shared| shared.signed.contains(entry) || shared.unsigned.contains(entry))
     }
 
-    fn inherited_in_force(&self) -> impl Iterator<Item = &DenyEntry> {
-        let inherited = self.inherited.iter();
-        inherited.filter(|entry| !self.list.is_lifted(id_of(entry, 0)))
-    }
-
     /// Returns the entries that apply here, and that other proxies do not receive.
     fn local_only(&self) -> Vec<&DenyEntry> {
         let signed: BTreeSet<&str> = self
@@ -441,7 +445,7 @@ impl State {
                 !self.is_shared(entry)
             }
         };
-        let entries = self.local.entries.iter().chain(self.inherited_in_force());
+        let entries = self.local.entries.iter().chain(&self.inherited);
         entries.filter(is_local).collect()
     }
 

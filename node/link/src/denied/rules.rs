@@ -69,9 +69,14 @@ pub(super) fn hash(bytes: &[u8]) -> u128 {
     u128::from_be_bytes(digest.first_chunk().copied().unwrap_or_default())
 }
 
-/// Returns the id of the denial with this entry and this [nonce](Denial::nonce).
+/// Returns the id of the unsigned denial with this entry and this [nonce](Denial::nonce).
 pub fn id_of(entry: &DenyEntry, nonce: u64) -> RecordId {
     Denial::new(entry.to_string(), nonce, "").id(hash)
+}
+
+/// Like [`id_of`], for a signed denial.
+pub fn signed_id_of(entry: &DenyEntry, nonce: u64) -> RecordId {
+    Denial::new(entry.to_string(), nonce, "").signed_id(hash)
 }
 
 /// Returns the signed record of a statement.

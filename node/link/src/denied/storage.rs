@@ -13,7 +13,7 @@ use certs::FileKinds;
 use data_encoding::BASE64;
 use mesh_io::disk::write_in_time;
 use mesh_os::fs::create_private_dir_all;
-use mesh_proto::denials::{Denial, Record, Scope};
+use mesh_proto::denials::{Denial, Record};
 use mesh_proto::name::Cluster;
 use serde::{Deserialize, Serialize};
 
@@ -44,9 +44,13 @@ struct DenialFile {
 
 impl DenialFile {
     fn sum(&self) -> String {
-        let lists = serde_json::to_vec(&(&self.unsigned, &self.signed)).unwrap_or_default();
-        format!("{:032x}", hash(&lists))
+        format!("{:032x}", hash(&to_json(&(&self.unsigned, &self.signed))))
     }
+}
+
+/// The types of the file have no map and no float, so they can always be written.
+fn to_json(value: &impl Serialize) -> Vec<u8> {
+    serde_json::to_vec(value).unwrap_or_default()
 }
 
 /// Returns the records of a file, or why it is not a list of `cluster`.
@@ -97,25 +101,38 @@ impl Denials {
         Ok(())
     }
 
-    /// Returns the content of a file with the records in a scope.
-    pub fn to_file(&self, scope: Scope) -> Vec<u8> {
+    /// Returns the content of a file with the most important records that fit into `bytes_max`, and the number of
+    /// denials that do not.
+    pub fn to_file(&self, bytes_max: usize) -> (Vec<u8>, usize) {
         let state = self.state.lock();
-        let unsigned = state.list.unsigned_denials();
-        let signed = state.list.signed_records();
+        let records = state.list.records_by_importance();
+        let denials = state.list.signed_denials().count() + state.list.unsigned_denials().count();
         let mut file = DenialFile {
             version: VERSION,
             cluster: state.rules.cluster.to_string(),
             checksum: String::new(),
-            unsigned: unsigned
-                .take_while(|_| scope == Scope::All)
-                .cloned()
-                .collect(),
-            signed: signed.map(|record| BASE64.encode(record)).collect(),
+            unsigned: Vec::new(),
+            signed: Vec::new(),
         };
         drop(state);
+
         file.checksum = file.sum();
-        // The type has no map and no float, so it can always be written.
-        serde_json::to_vec(&file).unwrap_or_default()
+        let mut bytes = to_json(&file).len();
+        for record in records {
+            // Each also takes a comma, and Base64 takes two quotes.
+            bytes += match &record {
+                Record::Unsigned(denial) => to_json(denial).len() + 1,
+                Record::Signed(signed) => BASE64.encode_len(signed.len()) + 3,
+            };
+            match record {
+                _ if bytes > bytes_max => break,
+                Record::Unsigned(denial) => file.unsigned.push(denial),
+                Record::Signed(signed) => file.signed.push(BASE64.encode(&signed)),
+            }
+        }
+        file.checksum = file.sum();
+        let omitted = denials.saturating_sub(file.signed.len() + file.unsigned.len());
+        (to_json(&file), omitted)
     }
 
     /// Merges the file, and replaces it. Blocks.
@@ -137,7 +154,8 @@ impl Denials {
             }
             merged => merged?,
         }
-        write_private(path, &self.to_file(Scope::All))
+        let (content, _) = self.to_file(usize::MAX);
+        write_private(path, &content)
     }
 
     /// Enforces the saved records, at the start of a node. `path` is `None` if it has no state directory. Blocks.
@@ -245,3 +263,32 @@ fuzz_target!(
         }
     }
 );
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::denied::{Authorities, DenialRole};
+
+    #[test]
+    fn a_limited_file_has_the_oldest_denials() {
+        let cluster: Cluster = "example.com".parse().unwrap();
+        let authorities = Authorities::Foreign(None);
+        let denials = Denials::new(
+            DenialRole::Signer,
+            cluster.clone(),
+            authorities,
+            Arc::default(),
+        );
+        let record = |nonce| Record::Unsigned(Denial::new("serial 4f".into(), nonce, "\"quoted\""));
+        let records: Vec<Record> = (0..100).map(record).collect();
+        for record in &records {
+            assert_eq!(denials.state.lock().insert(record.clone()), Ok(true));
+        }
+        for (bytes_max, expected) in [(1_000, 16), (usize::MAX, 100)] {
+            let (content, omitted) = denials.to_file(bytes_max);
+            assert!(content.len() <= bytes_max);
+            assert_eq!(parse(&content, &cluster).unwrap(), records[..expected]);
+            assert_eq!(omitted, records.len() - expected);
+        }
+    }
+}

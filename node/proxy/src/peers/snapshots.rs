@@ -29,8 +29,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use mesh_config::ProxySpec;
 use mesh_config::snapshot::{SavedSnapshot, SnapshotReport};
+use mesh_config::{DenyEntry, ProxySpec};
 use mesh_io::changes::Changes;
 use mesh_io::live::Live;
 use mesh_link::state_file::{StateFileWriter, write_json};
@@ -184,6 +184,7 @@ impl Snapshots {
         let mut denials = self.settings.denials.status.changes();
         let mut forgotten = self.history.changes.watch();
         let deadline = self.lifecycle.started + self.settings.config().join_deadline;
+        self.drop_lifted_lines();
         loop {
             self.refresh();
             let is_starting = self.state.lock().is_starting;
@@ -195,9 +196,24 @@ impl Snapshots {
                 }
                 () = own.changed() => {}
                 () = peers.changed() => {}
-                () = denials.changed() => {}
+                () = denials.changed() => self.drop_lifted_lines(),
                 () = forgotten.changed() => {}
             }
+        }
+    }
+
+    /// Removes the lifted entries from the lines that version 0.6.0 has saved. They would deny again when a rotation of
+    /// the CA ends the liftings.
+    fn drop_lifted_lines(&self) {
+        let is_kept = |line: &&str| {
+            let entry = DenyEntry::parse(line.trim_end(), &self.settings.cluster);
+            !entry.is_ok_and(|entry| self.settings.denials.is_line_lifted(&entry))
+        };
+        let saved = &mut self.state.lock().saved;
+        let kept: String = saved.deny.split_inclusive('\n').filter(is_kept).collect();
+        if kept != saved.deny {
+            saved.deny = kept;
+            self.changes.notify();
         }
     }
 

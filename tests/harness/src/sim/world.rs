@@ -409,6 +409,11 @@ impl World {
         &mut self.nodes[node.index].settings
     }
 
+    /// Returns the hooks for the next restart of a node.
+    pub fn hooks(&mut self, node: NodeId) -> &mut Hooks {
+        &mut self.nodes[node.index].hooks
+    }
+
     /// Reloads a running node with the config of [`World::config`].
     ///
     /// # Errors

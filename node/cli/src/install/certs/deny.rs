@@ -105,13 +105,17 @@ pub(super) fn run(args: &DenyArgs) -> Result<(), CliError> {
     }
     let needs_key = args.dir.is_some() || args.remove || lines.names_own_proxy();
     let key = needs_key.then(|| args.load_key()).transpose()?;
-    let is_denial = !args.list && !args.remove;
-    let avoided = |cluster: &Cluster| {
-        let entries = lines.known_entries(cluster);
-        let signed = entries.filter(|entry| args.is_signed(entry, cluster));
-        is_denial.then(|| signed.collect())
+    let apply = |cluster: &Cluster, signed: &mut BTreeSet<DenyEntry>| {
+        if args.remove {
+            for entry in lines.signed_entries(cluster) {
+                signed.remove(&entry);
+            }
+        } else {
+            let entries = lines.known_entries(cluster);
+            signed.extend(entries.filter(|entry| args.is_signed(entry, cluster)));
+        }
     };
-    with_contact(args, key.as_ref(), &avoided, &async |contact, key| {
+    with_contact(args, key.as_ref(), &apply, &async |contact, key| {
         if args.list {
             return listed::print_list(contact);
         }

@@ -109,13 +109,8 @@ impl Snapshots {
             tracing::error!(target: LOG_TARGET, number, error, "rejected a snapshot of the source; only its removals from tokens_file and client_ca apply");
         }
 
-        // These lines may deny proxies, which the key of the source must not be able to do or to undo later.
-        if state.saved.source.is_none() && state.saved.deny.is_empty() {
-            let entries = snapshot.denials(&self.settings.cluster);
-            self.settings.denials.inherit(entries);
-        } else {
-            snapshot.deny.clone_from(&state.saved.deny);
-        }
+        // These lines may deny proxies, which the key of the source must not be able to do or to undo.
+        snapshot.deny.clone_from(&state.saved.deny);
         // `lineage` is that of the last snapshot received, and `applied` is that of the files in force.
         snapshot.is_current = rejection.is_none();
         snapshot.applied = if snapshot.is_current {

@@ -47,7 +47,7 @@ pub(super) fn collect(
     Ok(all)
 }
 
-/// A line has the same id as at a proxy that has it in its file, so a stale file cannot undo a lifting.
+/// A line has the nonce 0, which the lifting of its entry names, so a stale file cannot undo that lifting.
 fn sign_lines(key: &FoundAuthority, file: &Path) -> Result<Vec<Vec<u8>>, CliError> {
     let cluster = key.authority.cluster();
     let known = records::signed_entries(key);

@@ -1,7 +1,7 @@
 //! Finds a proxy on which the command can rely: one that has the cluster's list, and that is not denied itself.
 //!
-//! A denied proxy may be in the hands of a thief, who would confirm an entry and drop it. It only serves as a source of
-//! further addresses, because each proxy has to show its certificate.
+//! A denied proxy may be in the hands of a thief, who would confirm a change and drop it, or invent a list. It only
+//! serves as a source of further addresses, because each proxy has to show its certificate.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -38,8 +38,8 @@ const ADVERTISED_MAX: usize = 16;
 /// The most proxies that are contacted at one time.
 const CONCURRENT_MAX: usize = 32;
 
-/// Returns the new entries that count against the proxies of a cluster. With `None`, a denied proxy will do.
-type Avoided<'a> = &'a dyn Fn(&Cluster) -> Option<BTreeSet<DenyEntry>>;
+/// Changes the signed entries of a cluster as the command will. The proxies that they then cover are avoided.
+type ApplyChange<'a> = &'a dyn Fn(&Cluster, &mut BTreeSet<DenyEntry>);
 
 /// The node of a command, and its list.
 pub(super) struct Contact {
@@ -54,7 +54,7 @@ pub(super) struct Contact {
 pub(super) fn with_contact(
     args: &DenyArgs,
     key: Option<&FoundAuthority>,
-    avoided: Avoided<'_>,
+    apply: ApplyChange<'_>,
     work: &impl AsyncFn(&Contact, Option<&FoundAuthority>) -> Result<(), CliError>,
 ) -> Result<(), CliError> {
     let attempt = |key: Option<&FoundAuthority>| {
@@ -64,8 +64,9 @@ pub(super) fn with_contact(
         };
         let search = Search {
             key,
-            avoided,
+            apply,
             needs_whole_list: args.list || args.remove,
+            trusts_listener: args.list,
         };
         block_on(Box::pin(async {
             let contact = search.run(client).await?;
@@ -114,9 +115,11 @@ fn proxies_near(key: &FoundAuthority) -> Vec<String> {
 
 struct Search<'a> {
     key: Option<&'a FoundAuthority>,
-    avoided: Avoided<'a>,
+    apply: ApplyChange<'a>,
     /// A denial reads only the signed records, because a stolen proxy can make the others very many.
     needs_whole_list: bool,
+    /// `--list` shows the list of the node whose listener the operator has chosen, also of a denied one.
+    trusts_listener: bool,
 }
 
 /// Why the command cannot use a node.
@@ -223,16 +226,16 @@ impl Search<'_> {
         if let Some(user) = client.user_config() {
             verify(&mut listed, &user.credentials);
         }
-        let Some(mut avoided) = (self.avoided)(&cluster) else {
-            return Ok((cluster, listed.denials));
-        };
         let signed = listed.denials.iter().filter(|denial| denial.is_signed);
-        avoided.extend(signed.filter_map(|denial| DenyEntry::parse(&denial.entry, &cluster).ok()));
+        let signed = signed.filter_map(|denial| DenyEntry::parse(&denial.entry, &cluster).ok());
+        let mut avoided: BTreeSet<DenyEntry> = signed.collect();
         avoided.extend(self.key.into_iter().flat_map(records::signed_entries));
+        (self.apply)(&cluster, &mut avoided);
         let denied = match client.last_proxy() {
             Some(name) => client
                 .avoid(DenyList::from_entries(avoided))
                 .then(|| name.to_string()),
+            None if self.trusts_listener => None,
             None => denied_listener(client, &avoided).await?,
         };
         match denied {
@@ -261,8 +264,7 @@ impl Search<'_> {
 }
 
 /// Replaces the denials that a proxy calls signed with those whose signatures `credentials` trust, because operators
-/// give such lines to the key of the CA. Drops an unsigned copy with the id of a signed denial, which a lifting of the
-/// copy would end.
+/// give such lines to the key of the CA. Leaves out an unsigned copy of a signed denial, which ends with that denial.
 fn verify(listed: &mut ListedDenials, credentials: &Arc<Credentials>) {
     let records = listed.signed.iter();
     let local = DenyList {
@@ -320,4 +322,52 @@ async fn denied_listener(
         }
     }
     Ok(None)
+}
+
+#[cfg(test)]
+mod tests {
+    use certs::Authority;
+    use mesh_proto::denials::{Denial, Statement};
+
+    use super::*;
+    use crate::install::certs::trust;
+
+    #[test]
+    fn only_a_trusted_signature_makes_a_denial_signed() {
+        let validity = Validity::days(1).unwrap();
+        let create = || Authority::create("example.com".parse().unwrap(), &validity).unwrap();
+        let own = create();
+        let other = create();
+        let record = |entry: &str, authority| {
+            let statement = Statement::Deny(Denial::new(entry.to_owned(), 1, ""));
+            BASE64.encode(&mesh_link::denied::sign(&statement, authority, &validity).unwrap())
+        };
+        let denial = |entry: &str, is_signed| ListedDenial {
+            entry: entry.to_owned(),
+            nonce: "1".to_owned(),
+            origin: String::new(),
+            is_signed,
+        };
+        let mut listed = ListedDenials {
+            cluster: "example.com".to_owned(),
+            denials: vec![
+                denial("serial 01", false),
+                denial("serial 02", true),
+                denial("serial 03", true),
+            ],
+            signed: vec![record("serial 01", &own), record("serial 02", &other)],
+        };
+        verify(&mut listed, &Arc::new(trust::sample(&own).unwrap()));
+        let verified: Vec<_> = (listed.denials.iter())
+            .map(|denial| (&*denial.entry, denial.is_signed))
+            .collect();
+        assert_eq!(
+            verified,
+            [
+                ("serial 01", true),
+                ("serial 02", false),
+                ("serial 03", false)
+            ]
+        );
+    }
 }

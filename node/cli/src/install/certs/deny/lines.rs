@@ -17,6 +17,9 @@ const TEXT_BYTES_MAX: u64 = 128 << 20;
 /// Precedes the nonce at the end of a line of `--list`.
 pub(super) const NONCE_PREFIX: &str = "# id ";
 
+/// Begins the comment of a signed denial in a line of `--list`.
+pub(super) const SIGNED: &str = "signed by";
+
 /// Replaces the name of the cluster while only the syntax matters.
 const ANY_CLUSTER: &str = "own.invalid";
 
@@ -28,6 +31,8 @@ pub(in crate::install::certs) struct Lines(Vec<Line<String>>);
 pub(super) struct Line<E = DenyEntry> {
     pub(super) entry: E,
     pub(super) nonce: Option<u64>,
+    /// Whether it can name a signed denial: it has no nonce, or `--list` has marked it as signed.
+    pub(super) names_signed: bool,
 }
 
 impl Lines {
@@ -50,6 +55,7 @@ impl Lines {
                 Ok(Self(vec![Line {
                     entry: line,
                     nonce: None,
+                    names_signed: true,
                 }]))
             }
         }
@@ -76,7 +82,8 @@ impl Lines {
         for (number, line) in (1..).zip(text.lines()) {
             let nonce = line.rsplit_once(NONCE_PREFIX);
             let nonce = nonce.and_then(|(_, number)| number.trim().parse().ok());
-            let line = line.split('#').next().unwrap_or_default().trim();
+            let (line, comment) = line.split_once('#').unwrap_or((line, ""));
+            let line = line.trim();
             if !line.is_empty() {
                 check(line).map_err(|why| {
                     usage(format!(
@@ -86,6 +93,7 @@ impl Lines {
                 lines.push(Line {
                     entry: line.to_owned(),
                     nonce,
+                    names_signed: nonce.is_none() || comment.trim_start().starts_with(SIGNED),
                 });
             }
         }
@@ -113,6 +121,12 @@ impl Lines {
         lines.filter_map(move |line| DenyEntry::parse(&line.entry, cluster).ok())
     }
 
+    /// Like [`Self::known_entries`], for the lines that can name a signed denial.
+    pub(super) fn signed_entries(&self, cluster: &Cluster) -> impl Iterator<Item = DenyEntry> {
+        let lines = self.0.iter().filter(|line| line.names_signed);
+        lines.filter_map(move |line| DenyEntry::parse(&line.entry, cluster).ok())
+    }
+
     /// Returns the entries. The signer supplies the names for email addresses.
     pub(super) async fn entries(
         &self,
@@ -125,6 +139,7 @@ impl Lines {
             lines.push(Line {
                 entry: DenyEntry::parse(&text, cluster).map_err(usage)?,
                 nonce: line.nonce,
+                names_signed: line.names_signed,
             });
         }
         Ok(lines)

@@ -5,13 +5,13 @@ use std::collections::BTreeSet;
 use mesh_config::api::admin_api::ListedDenial;
 use mesh_config::{DenyEntry, LINES_FILE_BYTES_MAX};
 use mesh_io::message::list_first;
-use mesh_link::denied::id_of;
+use mesh_link::denied::{id_of, signed_id_of};
 use mesh_proto::denials::{Denial, LIFTED_MAX, RecordId, Scope, Statement};
 use mesh_proto::name::Cluster;
 
 use super::contact::Contact;
 use super::delivery::Change;
-use super::lines::{Line, NONCE_PREFIX};
+use super::lines::{Line, NONCE_PREFIX, SIGNED};
 use crate::client::admin;
 use crate::install::certs::authority_dir::FoundAuthority;
 use crate::install::certs::records;
@@ -42,11 +42,7 @@ fn line(denial: &ListedDenial, cluster: &Cluster) -> String {
     let Ok(entry) = DenyEntry::parse(&denial.entry, cluster) else {
         return format!("# unknown to this version: {}\n", plain(&denial.entry));
     };
-    let kind = if denial.is_signed {
-        "signed by"
-    } else {
-        "from"
-    };
+    let kind = if denial.is_signed { SIGNED } else { "from" };
     let entry = entry.to_short(cluster);
     let origin = plain(&denial.origin);
     let nonce = plain(&denial.nonce);
@@ -64,11 +60,18 @@ pub(super) async fn lift(
     let entries: BTreeSet<&DenyEntry> = lines.iter().map(|line| &line.entry).collect();
     let whole = lines.iter().filter(|line| line.nonce.is_none());
     let wanted: BTreeSet<&DenyEntry> = whole.map(|line| &line.entry).collect();
-    let id = |line: &Line| id_of(&line.entry, line.nonce.unwrap_or_default());
-    let mut ids: BTreeSet<RecordId> = lines.iter().map(id).collect();
+    // A signed denial counts as unsigned at a node that no longer trusts its CA.
+    let ids_of = |entry: &DenyEntry, nonce, with_signed: bool| {
+        let with_signed = with_signed && entry.may_cover_proxy_of(cluster);
+        let signed = with_signed.then(|| signed_id_of(entry, nonce));
+        signed.into_iter().chain([id_of(entry, nonce)])
+    };
+    let of_line = |line: &Line| ids_of(&line.entry, line.nonce.unwrap_or(0), line.names_signed);
+    let mut ids: BTreeSet<RecordId> = lines.iter().flat_map(of_line).collect();
     let mut listed = BTreeSet::new();
     let mut remaining = BTreeSet::new();
     let mut has_line = false;
+    let mut lifts_any = false;
     // Another copy of the key may have lifted a denial that would otherwise stay in new join files.
     let beside_key =
         records::read(key, Vec::new()).map(|denials| denials.listed(Scope::All).denials);
@@ -78,9 +81,11 @@ pub(super) async fn lift(
         let (Ok(entry), Ok(nonce)) = (entry, denial.nonce.parse()) else {
             continue;
         };
-        let id = id_of(&entry, nonce);
-        if wanted.contains(&entry) || ids.contains(&id) {
-            ids.insert(id);
+        if wanted.contains(&entry) {
+            ids.extend(ids_of(&entry, nonce, true));
+        }
+        if ids_of(&entry, nonce, denial.is_signed).all(|id| ids.contains(&id)) {
+            lifts_any = true;
             has_line |= nonce == 0;
         } else {
             remaining.insert(entry.clone());
@@ -111,7 +116,7 @@ pub(super) async fn lift(
         entries.contains(entry) || identity(entry).is_some_and(|who| identities.contains(who))
     };
     if let Some(related) = named(remaining.iter().filter(is_related), cluster) {
-        if !entries.iter().any(|entry| listed.contains(*entry)) {
+        if !lifts_any {
             return Err(failed(format!(
                 "nothing was lifted, and the list still has {related}"
             )));
