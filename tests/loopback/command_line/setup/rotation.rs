@@ -6,7 +6,7 @@ use std::process::Command;
 
 use anyhow::{Context as _, ensure};
 use mesh_harness::Result;
-use mesh_harness::binary::Process;
+use mesh_harness::binary::{self, Process};
 use mesh_harness::command_line::checked;
 use mesh_harness::ports::free_port;
 
@@ -23,9 +23,11 @@ fn run_block(dir: &Path, comment: &str) -> Result {
         .and_then(|rest| rest.split_once("```"))
         .context("no such block")?;
     let script = script.replace("/var/lib/mesh-signer", "first/signer");
+    let script = format!("mesh() {{ \"$0\" \"$@\"; }}\n{script}");
     checked(
         &Command::new("sh")
             .args(["-ec", &script])
+            .arg(binary::path()?)
             .current_dir(dir)
             .output()?,
         0,
@@ -75,6 +77,55 @@ fn each_round_of_the_manual_issues_files_that_the_proxy_accepts() -> Result {
             "",
         )?;
     }
+    Ok(())
+}
+
+#[test]
+fn the_denials_outlast_the_rounds_of_the_manual() -> Result {
+    let temporary = tempfile::tempdir()?;
+    let dir = temporary.path();
+    let first_host = cluster(free_port()?.port())?;
+    let start = || -> Result<Process> {
+        let mut proxy = Process::start(dir, &["--config", "first/proxy-1.toml"])?;
+        proxy.wait_for_log("proxy started")?;
+        Ok(proxy)
+    };
+    let deny = |words: &str| {
+        expect(
+            dir,
+            &format!("certs deny {words} --dir first/signer"),
+            0,
+            "",
+        )
+    };
+    expect(dir, &first_host, 0, "wrote")?;
+    let mut proxy = start()?;
+    for words in ["proxy:stolen", "user:bob", "user:eve", "--remove user:eve"] {
+        deny(words)?;
+    }
+    expect(dir, NEW_CA, 0, "wrote")?;
+    run_block(dir, "Once, before the first round")?;
+    for round in 1..=3 {
+        proxy.signal("TERM")?;
+        proxy.wait()?;
+        run_block(dir, &format!("Round {round}"))?;
+        expect(dir, &format!("{first_host} --replace"), 0, "")?;
+        proxy = start()?;
+        if round == 2 {
+            run_block(dir, "After round 2")?;
+        }
+    }
+    let list = deny("--list")?;
+    let lines: Vec<&str> = list.lines().collect();
+    ensure!(
+        matches!(lines[..], [proxy, user] if proxy.starts_with("proxy:stolen  # signed by ")
+            && user.starts_with("user:bob ")),
+        "{list}"
+    );
+    let join = "certs bundle agent a1 --proxy 127.0.0.1 --dir first/signer --output a1.join";
+    expect(dir, join, 0, "wrote")?;
+    let join = fs::read_to_string(dir.join("a1.join"))?;
+    assert_eq!(join.matches("# record: ").count(), 1);
     Ok(())
 }
 

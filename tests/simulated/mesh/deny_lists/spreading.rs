@@ -4,9 +4,12 @@ use std::fs;
 use std::path::PathBuf;
 
 use anyhow::{Context as _, bail, ensure};
+use certs::{Kind, Validity};
 use mesh_harness::Result;
-use mesh_harness::sim::{HostId, NodeId, World, run};
+use mesh_harness::sim::{Fleet, HostId, NodeId, World, run, settings};
+use mesh_harness::sso::ticket;
 use node::config::NodeConfig;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::{deny, differing, is_ready, lift, listed};
 use crate::mesh::support::{SECOND, is_meshed};
@@ -119,6 +122,55 @@ fn a_proxy_that_missed_an_entry_never_admits_the_user() -> Result {
 }
 
 /// The other two are connected to each other, and do not dial a member that has left.
+#[test]
+fn a_proxy_that_missed_an_entry_never_accepts_the_ticket() -> Result {
+    const SITES: &str = "role = 'proxy'\n\
+        [[ingress]]\nkind = 'sites'\nlisten = '0.0.0.0:80'\nopen = true\ntrusted_proxies = ['10.0.0.0/8']\n\
+        [[site]]\nname = 'wiki.test'\nagent = 'a-1'\ntarget = '127.0.0.1:80'\nauth.sso = ['group:ops']\n\
+        [[site]]\nname = 'login.test'\npath = '/.well-known/mesh'\nlogin_url = 'https://login.test'\n\
+        agent = 'signer'\ntarget = 'service:sso'";
+    let name = "a_proxy_that_missed_an_entry_never_accepts_the_ticket";
+    run(name, async |world| {
+        let config = settings(world, Kind::Proxy, SITES)?;
+        let builder = Fleet::builder(2, 1).proxy_settings(config);
+        let fleet = builder
+            .allow("127.0.0.1:*")
+            .connected(2)
+            .start(world)
+            .await?;
+        let now = world.unix_time();
+        let validity = Validity::between(now - 60, now + 3600)?;
+        let content = ticket::content("sso-carol", &["ops"], "wiki.test")?;
+        let cookie = ticket::cookie_field(&content.sign(world.pki().authority(), &validity)?)?;
+        let request = format!(
+            "GET / HTTP/1.1\r\nHost: wiki.test\r\nX-Forwarded-Proto: https\r\n{cookie}\r\n\r\n"
+        );
+        let status = async |world: &World| -> Result<String> {
+            let address = fleet.address(world, 1, 80);
+            let mut socket = world.connect(fleet.client, address).await?;
+            socket.write_all(request.as_bytes()).await?;
+            let mut start = [0; 12];
+            socket.read_exact(&mut start).await?;
+            Ok(String::from_utf8(start.into())?)
+        };
+        // The ticket is accepted, and nothing listens at the target.
+        assert_eq!(status(world).await?, "HTTP/1.1 502");
+
+        let current = fleet.proxies[0];
+        let stale = fleet.proxies[1];
+        world.stop(stale).await?;
+        deny(
+            world,
+            current,
+            &["user:sso-carol issued-before 2999-01-01T00:00:00Z"],
+        )?;
+        world.restart(stale).await?;
+        ensure!(listed(world, stale).is_empty());
+        assert_eq!(status(world).await?, "HTTP/1.1 403");
+        Ok(())
+    })
+}
+
 #[test]
 fn a_first_proxy_without_peers_is_dialled_before_its_deadline() -> Result {
     let name = "a_first_proxy_without_peers_is_dialled_before_its_deadline";
