@@ -18,9 +18,6 @@ use super::{LOG_TARGET, PoolContext, connect};
 /// The time after the first connection in which the pool usually reaches a second proxy.
 const START_DELAY: Duration = Duration::from_secs(10);
 
-/// The wait for a full check after the start, if the agent still has a single proxy. It may never run for an hour.
-const FIRST_INTERVAL: RangeInclusive<Duration> = Duration::from_mins(2)..=Duration::from_mins(10);
-
 const INTERVAL: RangeInclusive<Duration> = Duration::from_mins(45)..=Duration::from_mins(55);
 
 /// The fewest dials before a check gives up. A load balancer may choose another proxy for each source port.
@@ -55,12 +52,10 @@ async fn check_repeatedly(context: &PoolContext) {
     if only_proxy(context).is_some() {
         Box::pin(check(context, Addresses::Unused)).await;
     }
-    let mut interval = only_proxy(context).map_or(INTERVAL, |_| FIRST_INTERVAL);
     loop {
-        sleep(rng.random_range(interval)).await;
+        sleep(rng.random_range(INTERVAL)).await;
         connected(context).await;
         Box::pin(check(context, Addresses::All)).await;
-        interval = INTERVAL;
     }
 }
 

@@ -6,7 +6,7 @@ use anyhow::ensure;
 use certs::{Credentials, Inspection, Kind, Request, Validity};
 use mesh_harness::Result;
 use mesh_harness::pki::Pki;
-use mesh_harness::sim::{Balancing, NodeId, World, run};
+use mesh_harness::sim::{NodeId, World, run};
 use mesh_link::denied;
 use mesh_proto::denials::Statement;
 
@@ -59,8 +59,7 @@ fn an_agent_that_has_only_a_revoked_proxy_leaves_it_within_the_hour() -> Result 
                 Ok(())
             })
             .await?;
-        // Longer than the checks after the start.
-        world.run_for(700 * SECOND).await;
+        world.run_for(120 * SECOND).await;
         let index = usize::from(world.agent_connections(proxies[1]) == 1);
         let revoked = proxies[index];
         let honest = proxies[1 - index];
@@ -73,37 +72,6 @@ fn an_agent_that_has_only_a_revoked_proxy_leaves_it_within_the_hour() -> Result 
         let has_moved =
             |w: &World| w.agent_connections(honest) == 1 && w.agent_connections(revoked) == 0;
         world.within(3540 * SECOND, "the move", has_moved).await?;
-        Ok(())
-    })
-}
-
-#[test]
-fn an_agent_that_starts_at_a_revoked_proxy_behind_a_balancer_leaves_it_soon() -> Result {
-    let name = "an_agent_that_starts_at_a_revoked_proxy_behind_a_balancer_leaves_it_soon";
-    run(name, async |world| {
-        let proxies = mesh(world, 2).await?;
-        let revoked = proxies[0];
-        let honest = proxies[1];
-        world.cut(revoked, honest);
-        deny_signed(world, honest, &format!("proxy:{}", world.name(revoked))).await?;
-        world.run_for(600 * SECOND).await;
-
-        let net = world.net().clone();
-        let balancer = net.add_balancer(7443, Balancing::RoundRobin);
-        net.add_backend(balancer, world.quic_addr(revoked));
-        world
-            .start_agents_with(1, &mut |_, plan| {
-                plan.config.proxies = vec![net.balancer_address(balancer).to_string()];
-                plan.config.connection_count = Some(1);
-                Ok(())
-            })
-            .await?;
-        world.run_for(60 * SECOND).await;
-        assert_eq!(world.agent_connections(revoked), 1);
-
-        net.add_backend(balancer, world.quic_addr(honest));
-        let has_left = |w: &World| w.agent_connections(revoked) == 0;
-        world.within(600 * SECOND, "the move", has_left).await?;
         Ok(())
     })
 }
