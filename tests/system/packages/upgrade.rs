@@ -123,6 +123,12 @@ fn agents_upgrade_without_failed_requests() -> Result {
     // The agent would start with this config, but the upgrade does not.
     machine.must("mkdir /etc/mesh/conf.d && touch /etc/mesh/conf.d/more.yaml")?;
     machine.must("sed -i '1i include = \"conf.d\"' /etc/mesh/a1.toml")?;
+    // An agent that is reloading its config counts too.
+    machine.must(
+        "printf 'ExecReload=\nExecReload=sleep 60\n' >>/etc/systemd/system/mesh@a1.service.d/override.conf \
+         && systemctl daemon-reload && systemctl reload --no-block mesh@a1",
+    )?;
+    machine.until("systemctl show -P ActiveState mesh@a1 | grep reloading")?;
     let refused = machine.run("mesh-upgrade new")?;
     let output = format!("{refused:?}");
     ensure!(

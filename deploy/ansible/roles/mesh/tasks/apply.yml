@@ -11,7 +11,7 @@
     mesh_needs_restart: false
 
 - name: Update a node that was already running
-  when: mesh_service.status.ActiveState | default('') == 'active'
+  when: mesh_service.status.ActiveState | default('') in ['active', 'reloading']
   block:
     - name: Compare its program with the installed one
       ansible.builtin.command:
