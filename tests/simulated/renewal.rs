@@ -2,6 +2,7 @@
 
 mod absences;
 mod checks;
+mod deny_list;
 mod early;
 mod enrolment;
 mod final_end;

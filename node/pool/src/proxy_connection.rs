@@ -35,7 +35,7 @@ use mesh_link::connect::{AddressUse, CLOSE_GRACE, FrameStream, fingerprint};
 use mesh_link::final_end;
 use mesh_link::quic::frames::FrameError;
 use mesh_link::quic::transport::StreamLimit;
-use mesh_link::quic::{ConnectionError, RecvStream, SendStream};
+use mesh_link::quic::{CloseReason, ConnectionError, RecvStream, SendStream};
 use mesh_proto::close::{CloseCode, EXITED};
 use mesh_proto::pool::ReleaseReason;
 use mesh_proto::wire::denials::DenialStatus;
@@ -593,12 +593,21 @@ impl ProxyConnection<'_> {
         } else if self.disconnect == DisconnectReason::ProxyLeft {
             tracing::info!(target: LOG_TARGET, %cluster, %proxy, %reason, "the proxy has left");
         } else {
+            let is_rejected = matches!(
+                CloseReason::of(&reason),
+                CloseReason::Peer(Some(CloseCode::Untrusted))
+            );
             let reason = match violation {
                 Some(violation) => format!("the proxy violated the protocol: {violation}"),
                 None => reason.to_string(),
             };
             let pool = &context.state;
-            let cause = self.disconnect.as_str().to_owned();
+            // The status shows the cause, and a denial must not look like a fault of the network.
+            let cause = if is_rejected {
+                reason.clone()
+            } else {
+                self.disconnect.as_str().to_owned()
+            };
             if pool.record_failure(proxy.as_str(), FailureKind::Disconnect, cause, &reason) {
                 tracing::warn!(target: LOG_TARGET, %cluster, %proxy, reason, "lost the connection to a proxy; reconnecting");
             } else {

@@ -299,14 +299,23 @@ impl QuicAcceptor {
         Some((send, recv))
     }
 
-    /// Whether the client is the signer, and this proxy needs its deny list.
-    fn restores_denials(&self, holder: &CertificateHolder) -> bool {
-        let CertificateHolder::Identity(identity) = holder else {
-            return false;
-        };
-        identity.kind == Kind::Agent
-            && self.settings.has_lost_denials()
-            && self.settings.denial_scope(&self.agents.name_of(identity)) == Scope::All
+    /// Completes if the client is the signer, and this proxy needs its deny list: its own is lost, or no peer has sent
+    /// one within half of `proxy.join_deadline`. The list then arrives before the other clients are admitted.
+    async fn needs_list_of(&self, holder: &CertificateHolder) {
+        let is_signer = matches!(holder, CertificateHolder::Identity(identity)
+            if identity.kind == Kind::Agent
+                && self.settings.denial_scope(&self.agents.name_of(identity)) == Scope::All);
+        if is_signer {
+            if self.settings.has_lost_denials() {
+                return;
+            }
+            let half = self.settings.config().join_deadline / 2;
+            tokio::time::sleep_until(self.lifecycle.started + half).await;
+            if !self.settings.has_peer_denials.is_cancelled() {
+                return;
+            }
+        }
+        std::future::pending::<()>().await;
     }
 
     /// Serves a connection until it ends.
@@ -326,14 +335,15 @@ impl QuicAcceptor {
         if purpose != Purpose::Peer
             && (!self.settings.has_peer_denials.is_cancelled()
                 || self.lifecycle.closure().is_some())
-            && !self.restores_denials(&holder)
         {
             // Boxed, so that later connections do not hold its memory.
-            Box::pin(trusted::await_admission(
-                &self.settings,
-                &self.lifecycle,
-                &connection,
-            ))
+            Box::pin(async {
+                tokio::select! {
+                    biased;
+                    () = self.needs_list_of(&holder) => {}
+                    () = trusted::await_admission(&self.settings, &self.lifecycle, &connection) => {}
+                }
+            })
             .await;
             if connection.close_reason().is_some() {
                 return;
