@@ -165,7 +165,7 @@ fn only_the_key_lifts_even_when_all_administrators_are_denied() -> Result {
     let lift = format!("--remove user:admin {ADMIN}");
     cluster.deny(1, &lift, 1, "only the key of the CA can lift")?;
     let misspelt = format!("--remove user:admn {KEY}");
-    cluster.deny(1, &misspelt, 0, "had no denial of user:admn")?;
+    cluster.deny(1, &misspelt, 1, "had no denial of user:admn")?;
     cluster.refuses(1, "admin")?;
     let lifted = "lifted at proxy-1 and proxy-2\n";
     cluster.deny(1, &format!("{lift} {KEY}"), 0, lifted)?;
@@ -208,6 +208,25 @@ fn a_line_of_the_list_lifts_only_its_own_denial() -> Result {
     let other_form = format!("--remove user:bob issued-before 2026-01-01T00:00:00Z {KEY}");
     cluster.deny(0, &other_form, 1, "nothing was lifted")?;
     cluster.refuses(1, "bob")
+}
+
+#[tokio::test]
+async fn a_join_file_carries_no_lifted_line_of_a_stale_file() -> Result {
+    let cluster = Cluster::start()?;
+    cluster.0.write(FILE, "serial 4f\n")?;
+    probe::eventually("the peer has the line", || async {
+        let list = cluster.list(1)?;
+        ensure!(list.starts_with("serial 4f"));
+        cluster.0.write("input", &list)
+    })
+    .await?;
+    cluster.deny(0, &format!("--remove - {KEY}"), 0, "lifted at")?;
+    cluster.0.write("stale.txt", "serial 4f\nserial 5f\n")?;
+    let bundle = format!("certs bundle agent new --deny stale.txt {KEY}");
+    let (join, _) = cluster.run(0, &bundle, 0)?;
+    // The lifting, and the denial of the second line.
+    assert_eq!(join.matches("# record: ").count(), 2);
+    Ok(())
 }
 
 #[test]
@@ -290,6 +309,10 @@ async fn the_idle_connections_of_a_denied_node_keep_no_other_from_the_list() -> 
 #[test]
 fn the_serial_of_a_proxy_needs_the_key() -> Result {
     let mut cluster = Cluster::start()?;
+    let authority = certs::inspect_file(&cluster.0.dir().join("ca.pem"))?.remove(0);
+    let entry = format!("serial {} {KEY}", authority.serial);
+    cluster.deny(0, &entry, 2, "the serial number of the CA")?;
+
     let certificate = certs::inspect_file(&cluster.0.dir().join("proxy-2.pem"))?.remove(0);
     let entry = format!("serial {}", certificate.serial);
     cluster.deny(0, &format!("{entry} {ADMIN}"), 1, "proxy-2 is not denied")?;

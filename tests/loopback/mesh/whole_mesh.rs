@@ -290,6 +290,7 @@ async fn each_proxy_checks_the_rights_of_the_caller() -> Result {
     let unreached = format!("{} is missing", fleet.proxies[2].quic);
     until_line(&fleet, "status", &["incomplete", &unreached]).await?;
     // A lifted line applies only at the proxy that has it.
+    command(&fleet, None, "certs deny user:root --dir .", 0)?;
     command(&fleet, None, "certs deny --remove user:root --dir .", 0)?;
     let _third = third.start()?;
     until_line(&fleet, "status", &["proxy-3 ", "serving"]).await?;

@@ -422,10 +422,13 @@ fn a_denied_machine_does_not_enrol_again_after_its_expiry() -> Result {
         let mut machine = cluster.start(AGENT, "the enrolment was refused")?;
         machine.wait_for_log(&format!("{name} is denied by {node}"))?;
         fs::write(cluster.path(list), "agent:another\n")?;
-        cluster.must(&format!(
-            "certs deny --remove {entry} --dir . --proxy {}",
-            cluster.quic
-        ))?;
+        // Only a proxy adds its lines to the cluster's list.
+        if node == "p1" {
+            let proxy = cluster.quic;
+            cluster.must(&format!(
+                "certs deny --remove {entry} --dir . --proxy {proxy}"
+            ))?;
+        }
         machine.wait_for_log(CONNECTED)?;
         assert_ne!(cluster.field(saved, "name")?, name);
     }

@@ -4,6 +4,7 @@
 //! an operator's new one wins, because the key's name has the digest of the configured certificate.
 
 use std::collections::BTreeMap;
+use std::fs;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -79,13 +80,20 @@ pub async fn save_denials(
     let merge = move || match list.merge_file(&path) {
         Err(error) if error.kind() != io::ErrorKind::InvalidData => Err(error),
         // A damaged list is replaced.
-        Ok(()) | Err(_) => Ok(list.to_file(DENIALS_BYTES_MAX)),
+        Ok(()) | Err(_) => {
+            let (content, omitted) = list.to_file(DENIALS_BYTES_MAX);
+            // A list that does not fit is retried again and again.
+            let is_saved = fs::read(&path).is_ok_and(|saved| saved == content);
+            Ok(((!is_saved).then_some(content), omitted))
+        }
     };
-    let (content, omitted) = write_in_time(mounted, merge).await?;
+    let (changed, omitted) = write_in_time(mounted, merge).await?;
     let saved = async {
-        let patch = json!({ "data": { denied::FILE_NAME: BASE64.encode(&content) } });
-        let uri = uri_of(secret)?;
-        request(kubernetes, Method::PATCH, &uri, serde_json::to_vec(&patch)?).await?;
+        if let Some(content) = changed {
+            let patch = json!({ "data": { denied::FILE_NAME: BASE64.encode(&content) } });
+            let uri = uri_of(secret)?;
+            request(kubernetes, Method::PATCH, &uri, serde_json::to_vec(&patch)?).await?;
+        }
         ensure!(
             omitted == 0,
             "it has no room for {omitted} of the denials: lift entries with `mesh certs deny --remove`"

@@ -155,6 +155,7 @@ async fn deny(
     let client = &contact.client;
     let cluster = &contact.cluster;
     reject_own_certificate(client, entries)?;
+    reject_authority(client, entries)?;
     let (to_sign, unsigned): (Vec<_>, Vec<_>) = entries
         .iter()
         .partition(|entry| args.is_signed(entry, cluster));
@@ -230,6 +231,27 @@ fn reject_own_certificate(client: &AdminClient, entries: &[DenyEntry]) -> Result
         ));
     }
     Ok(())
+}
+
+/// `mesh certs show` prints the serial number of the CA too, and its entry would deny no one.
+fn reject_authority(client: &AdminClient, entries: &[DenyEntry]) -> Result<(), CliError> {
+    let list = DenyList::from_entries(entries.iter().cloned().collect());
+    let pem = client
+        .user_config()
+        .map(|user| user.credentials.authorities_pem());
+    let authorities = pem.and_then(|pem| certs::inspect_pem(pem.as_bytes()).ok());
+    match authorities
+        .iter()
+        .flatten()
+        .find(|authority| list.covers(authority))
+    {
+        Some(authority) => Err(usage(format!(
+            "{} is the serial number of the CA, which no entry can deny, so nothing was changed: use the number of \
+             the holder's certificate, or rotate the CA",
+            authority.serial
+        ))),
+        None => Ok(()),
+    }
 }
 
 fn matched_proxies(found: &DenyMatches) -> impl Iterator<Item = &str> {

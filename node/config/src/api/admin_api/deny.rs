@@ -51,7 +51,7 @@ pub struct DenyChanges {
 }
 
 /// `GET /api/v1/deny/list`
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 pub struct ListedDenials {
     /// The cluster to which the list belongs.
     pub cluster: String,
@@ -72,7 +72,7 @@ pub struct DenyListQuery {
 }
 
 /// A denial in the cluster's list.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 pub struct ListedDenial {
     /// A line in the syntax of `tls.deny`.
     pub entry: String,

@@ -47,14 +47,22 @@ pub(super) fn collect(
     Ok(all)
 }
 
-/// A line has the nonce 0, which the lifting of its entry names, so a stale file cannot undo that lifting.
+/// Leaves out the lifted lines, so that a stale file cannot undo a lifting.
 fn sign_lines(key: &FoundAuthority, file: &Path) -> Result<Vec<Vec<u8>>, CliError> {
     let cluster = key.authority.cluster();
     let known = records::signed_entries(key);
     let lines = Lines::of_file("--deny", file)?;
     let entries: Vec<DenyEntry> = lines.known_entries(cluster).collect();
-    let is_new = |entry: &&DenyEntry| entry.may_cover_proxy_of(cluster) && !known.contains(entry);
-    let new: Vec<&DenyEntry> = entries.iter().filter(is_new).collect();
+    let saved = records::read(key, Vec::new());
+    let is_lifted = |entry| {
+        saved
+            .as_ref()
+            .is_ok_and(|saved| saved.is_line_lifted(entry))
+    };
+    let is_new = |entry| !known.contains(entry) && !is_lifted(entry);
+    let new: Vec<&DenyEntry> = (entries.iter())
+        .filter(|entry| entry.may_cover_proxy_of(cluster) && is_new(*entry))
+        .collect();
     records::sign_denials(key, &new, 0)
 }
 

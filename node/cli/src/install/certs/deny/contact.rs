@@ -4,16 +4,13 @@
 //! serves as a source of further addresses, because each proxy has to show its certificate.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use certs::{Credentials, Kind, Request, Terms, Validity};
-use data_encoding::{BASE64, HEXLOWER};
+use data_encoding::HEXLOWER;
 use futures_util::{StreamExt as _, stream};
-use mesh_config::api::admin_api::{DenyListQuery, DenyScope, ListedDenial, ListedDenials};
+use mesh_config::api::admin_api::{DenyListQuery, DenyScope, ListedDenials};
 use mesh_config::join::JoinFile;
 use mesh_config::{DenyEntry, DenyList};
-use mesh_link::denied::{Authorities, DenialRole, Denials};
-use mesh_proto::denials::Scope;
 use mesh_proto::name::Cluster;
 use mesh_quic::random::Random;
 
@@ -45,7 +42,8 @@ type ApplyChange<'a> = &'a dyn Fn(&Cluster, &mut BTreeSet<DenyEntry>);
 pub(super) struct Contact {
     pub(super) client: AdminClient,
     pub(super) cluster: Cluster,
-    pub(super) denials: Vec<ListedDenial>,
+    /// As the node reports it. No signature is checked.
+    pub(super) listed: ListedDenials,
 }
 
 /// Runs `work` at a suitable node, with the rights of `key` if there is one.
@@ -173,6 +171,10 @@ impl Search<'_> {
         Err(match reason {
             Unsuitable::Failed(error) => error,
             Unsuitable::TooOld => failed(format!("{TOO_OLD}; nothing was changed")),
+            Unsuitable::Denied(name) if self.needs_whole_list => failed(format!(
+                "the command has reached only {name}, which is denied, so nothing was changed: name another running \
+                 proxy with --proxy, or lift all entries that cover {name} at once, with `--remove -`"
+            )),
             Unsuitable::Denied(name) if is_alone => failed(format!(
                 "{name} is the last running proxy that the command has found, and it would be denied, so nothing was \
                  changed: start another proxy first, and name it with --proxy"
@@ -186,10 +188,10 @@ impl Search<'_> {
 
     async fn check(&self, client: AdminClient) -> Result<Contact, (AdminClient, Unsuitable)> {
         match self.read_list(&client).await {
-            Ok((cluster, denials)) => Ok(Contact {
+            Ok((cluster, listed)) => Ok(Contact {
                 client,
                 cluster,
-                denials,
+                listed,
             }),
             Err(reason) => Err((client, reason)),
         }
@@ -198,7 +200,7 @@ impl Search<'_> {
     async fn read_list(
         &self,
         client: &AdminClient,
-    ) -> Result<(Cluster, Vec<ListedDenial>), Unsuitable> {
+    ) -> Result<(Cluster, ListedDenials), Unsuitable> {
         let query = DenyListQuery {
             signed: !self.needs_whole_list,
         };
@@ -211,7 +213,7 @@ impl Search<'_> {
         {
             listed = Err(error);
         }
-        let mut listed = listed.map_err(|error| self.explain(error))?;
+        let listed = listed.map_err(|error| self.explain(error))?;
         let cluster = match client.user_config() {
             Some(user) => user.credentials.identity().cluster.clone(),
             None => (listed.cluster.parse()).map_err(|error| Unsuitable::Failed(failed(error)))?,
@@ -222,9 +224,6 @@ impl Search<'_> {
                 key.dir.display(),
                 key.authority.cluster()
             ))));
-        }
-        if let Some(user) = client.user_config() {
-            verify(&mut listed, &user.credentials);
         }
         let signed = listed.denials.iter().filter(|denial| denial.is_signed);
         let signed = signed.filter_map(|denial| DenyEntry::parse(&denial.entry, &cluster).ok());
@@ -240,7 +239,7 @@ impl Search<'_> {
         };
         match denied {
             Some(name) => Err(Unsuitable::Denied(name)),
-            None => Ok((cluster, listed.denials)),
+            None => Ok((cluster, listed)),
         }
     }
 
@@ -261,42 +260,6 @@ impl Search<'_> {
             None => error.into(),
         })
     }
-}
-
-/// Replaces the denials that a proxy calls signed with those whose signatures `credentials` trust, because operators
-/// give such lines to the key of the CA. Leaves out an unsigned copy of a signed denial, which ends with that denial.
-fn verify(listed: &mut ListedDenials, credentials: &Arc<Credentials>) {
-    let records = listed.signed.iter();
-    let local = DenyList {
-        signed_records: records
-            .flat_map(|text| BASE64.decode(text.as_bytes()))
-            .collect(),
-        ..DenyList::default()
-    };
-    let cluster = credentials.identity().cluster.clone();
-    let authorities = Authorities::Own(credentials.clone());
-    let trusted = Denials::new(DenialRole::Agent, cluster, authorities, Arc::new(local));
-    let signed = trusted.listed(Scope::Signed).denials;
-
-    let id = |denial: &ListedDenial| (denial.entry.clone(), denial.nonce.clone());
-    let signed_ids: BTreeSet<_> = signed.iter().map(id).collect();
-    listed
-        .denials
-        .retain(|denial| !signed_ids.contains(&id(denial)));
-    let mut unknown = 0;
-    for denial in &mut listed.denials {
-        unknown += usize::from(std::mem::take(&mut denial.is_signed));
-    }
-    if unknown > 0 {
-        remark(&format!(
-            "warning: {unknown} denials have the signature of a CA that this command does not trust, and count as unsigned here: \
-             during a rotation, use a certificate file with both CAs\n"
-        ));
-    }
-    listed.denials.extend(signed);
-    listed
-        .denials
-        .sort_by(|one, other| one.entry.cmp(&other.entry));
 }
 
 /// Returns the name of the listener's proxy if an entry covers it. A listener shows no certificate, so the node is asked.
@@ -322,52 +285,4 @@ async fn denied_listener(
         }
     }
     Ok(None)
-}
-
-#[cfg(test)]
-mod tests {
-    use certs::Authority;
-    use mesh_proto::denials::{Denial, Statement};
-
-    use super::*;
-    use crate::install::certs::trust;
-
-    #[test]
-    fn only_a_trusted_signature_makes_a_denial_signed() {
-        let validity = Validity::days(1).unwrap();
-        let create = || Authority::create("example.com".parse().unwrap(), &validity).unwrap();
-        let own = create();
-        let other = create();
-        let record = |entry: &str, authority| {
-            let statement = Statement::Deny(Denial::new(entry.to_owned(), 1, ""));
-            BASE64.encode(&mesh_link::denied::sign(&statement, authority, &validity).unwrap())
-        };
-        let denial = |entry: &str, is_signed| ListedDenial {
-            entry: entry.to_owned(),
-            nonce: "1".to_owned(),
-            origin: String::new(),
-            is_signed,
-        };
-        let mut listed = ListedDenials {
-            cluster: "example.com".to_owned(),
-            denials: vec![
-                denial("serial 01", false),
-                denial("serial 02", true),
-                denial("serial 03", true),
-            ],
-            signed: vec![record("serial 01", &own), record("serial 02", &other)],
-        };
-        verify(&mut listed, &Arc::new(trust::sample(&own).unwrap()));
-        let verified: Vec<_> = (listed.denials.iter())
-            .map(|denial| (&*denial.entry, denial.is_signed))
-            .collect();
-        assert_eq!(
-            verified,
-            [
-                ("serial 01", true),
-                ("serial 02", false),
-                ("serial 03", false)
-            ]
-        );
-    }
 }

@@ -1,11 +1,14 @@
 //! `mesh certs deny --list` and `--remove`.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
-use mesh_config::api::admin_api::ListedDenial;
-use mesh_config::{DenyEntry, LINES_FILE_BYTES_MAX};
+use certs::Credentials;
+use data_encoding::BASE64;
+use mesh_config::api::admin_api::{ListedDenial, ListedDenials};
+use mesh_config::{DenyEntry, DenyList, LINES_FILE_BYTES_MAX};
 use mesh_io::message::list_first;
-use mesh_link::denied::{id_of, signed_id_of};
+use mesh_link::denied::{Authorities, DenialRole, Denials, id_of, signed_id_of};
 use mesh_proto::denials::{Denial, LIFTED_MAX, RecordId, Scope, Statement};
 use mesh_proto::name::Cluster;
 
@@ -22,7 +25,11 @@ use crate::terminal::print::{print_unrenamed, remark};
 const NAMED_MAX: usize = 5;
 
 pub(super) fn print_list(contact: &Contact) -> Result<(), CliError> {
-    let denials = contact.denials.iter();
+    let mut listed = contact.listed.clone();
+    if let Some(user) = contact.client.user_config() {
+        verify(&mut listed, &user.credentials);
+    }
+    let denials = listed.denials.iter();
     let text: String = denials
         .map(|denial| line(denial, &contact.cluster))
         .collect();
@@ -35,17 +42,54 @@ pub(super) fn print_list(contact: &Contact) -> Result<(), CliError> {
     Ok(())
 }
 
+/// Replaces the denials that a proxy calls signed with those whose signatures `credentials` trust, because operators
+/// give such lines to the key of the CA. Leaves out an unsigned copy of a signed denial, which ends with that denial.
+fn verify(listed: &mut ListedDenials, credentials: &Arc<Credentials>) {
+    let records = listed.signed.iter();
+    let local = DenyList {
+        signed_records: records
+            .flat_map(|text| BASE64.decode(text.as_bytes()))
+            .collect(),
+        ..DenyList::default()
+    };
+    let cluster = credentials.identity().cluster.clone();
+    let authorities = Authorities::Own(credentials.clone());
+    let trusted = Denials::new(DenialRole::Agent, cluster, authorities, Arc::new(local));
+    let signed = trusted.listed(Scope::Signed).denials;
+
+    let id = |denial: &ListedDenial| (denial.entry.clone(), denial.nonce.clone());
+    let signed_ids: BTreeSet<_> = signed.iter().map(id).collect();
+    listed
+        .denials
+        .retain(|denial| !signed_ids.contains(&id(denial)));
+    let mut unknown = 0;
+    for denial in &mut listed.denials {
+        unknown += usize::from(std::mem::take(&mut denial.is_signed));
+    }
+    if unknown > 0 {
+        remark(&format!(
+            "warning: {unknown} denials have the signature of a CA that this command does not trust, and count as unsigned here: \
+             during a rotation, use a certificate file with both CAs\n"
+        ));
+    }
+    listed.denials.extend(signed);
+    listed
+        .denials
+        .sort_by(|one, other| one.entry.cmp(&other.entry));
+}
+
 /// The texts come from a proxy. They must neither begin a line, nor make an entry look signed, because operators give
 /// the lines with `# signed` to the key of the CA.
 fn line(denial: &ListedDenial, cluster: &Cluster) -> String {
     let plain = |text: &str| Denial::new(String::new(), 0, text).origin;
-    let Ok(entry) = DenyEntry::parse(&denial.entry, cluster) else {
+    let entry = DenyEntry::parse(&denial.entry, cluster);
+    // A line without a nonce would lift every denial of its entry.
+    let (Ok(entry), Ok(nonce)) = (entry, denial.nonce.parse::<u64>()) else {
         return format!("# unknown to this version: {}\n", plain(&denial.entry));
     };
     let kind = if denial.is_signed { SIGNED } else { "from" };
     let entry = entry.to_short(cluster);
     let origin = plain(&denial.origin);
-    let nonce = plain(&denial.nonce);
     format!("{entry}  # {kind} {origin} {NONCE_PREFIX}{nonce}\n")
 }
 
@@ -76,7 +120,7 @@ pub(super) async fn lift(
     let beside_key =
         records::read(key, Vec::new()).map(|denials| denials.listed(Scope::All).denials);
     let beside_key = beside_key.unwrap_or_default();
-    for denial in contact.denials.iter().chain(&beside_key) {
+    for denial in contact.listed.denials.iter().chain(&beside_key) {
         let entry = DenyEntry::parse(&denial.entry, cluster);
         let (Ok(entry), Ok(nonce)) = (entry, denial.nonce.parse()) else {
             continue;
@@ -92,6 +136,28 @@ pub(super) async fn lift(
         }
         listed.insert(entry);
     }
+
+    let unknown = entries
+        .iter()
+        .copied()
+        .filter(|entry| !listed.contains(entry));
+    let unknown = named(unknown, cluster).map(|unknown| {
+        format!("the list had no denial of {unknown}: write each entry as `mesh certs deny --list` prints it")
+    });
+    let identities: BTreeSet<_> = entries.iter().copied().filter_map(identity).collect();
+    let is_related = |entry: &&DenyEntry| {
+        entries.contains(entry) || identity(entry).is_some_and(|who| identities.contains(who))
+    };
+    let related = named(remaining.iter().filter(is_related), cluster);
+    let related = related.map(|related| format!("the list still has {related}"));
+    // A follower can apply the entry of a proxy from a snapshot of version 0.6.0, which no list shows.
+    let may_be_unlisted =
+        related.is_none() && wanted.iter().any(|entry| entry.names_proxy_of(cluster));
+    let notes: Vec<String> = unknown.into_iter().chain(related).collect();
+    if !lifts_any && !may_be_unlisted {
+        return Err(failed(format!("nothing was lifted: {}", notes.join("; "))));
+    }
+
     let ids: Vec<RecordId> = ids.into_iter().collect();
     let sign = |ids: &[RecordId]| records::sign(key, &Statement::Lift(ids.to_vec()));
     let change = Change {
@@ -102,26 +168,8 @@ pub(super) async fn lift(
     records::store(key, change.signed.clone());
     let delivery = change.wait(&contact.client, unsaved).await?;
 
-    let unknown = entries
-        .iter()
-        .copied()
-        .filter(|entry| !listed.contains(entry));
-    if let Some(unknown) = named(unknown, cluster) {
-        remark(&format!(
-            "warning: the list had no denial of {unknown}: write each entry as `mesh certs deny --list` prints it\n"
-        ));
-    }
-    let identities: BTreeSet<_> = entries.iter().copied().filter_map(identity).collect();
-    let is_related = |entry: &&DenyEntry| {
-        entries.contains(entry) || identity(entry).is_some_and(|who| identities.contains(who))
-    };
-    if let Some(related) = named(remaining.iter().filter(is_related), cluster) {
-        if !lifts_any {
-            return Err(failed(format!(
-                "nothing was lifted, and the list still has {related}"
-            )));
-        }
-        remark(&format!("note: the list still has {related}\n"));
+    for note in notes {
+        remark(&format!("warning: {note}\n"));
     }
     delivery.print()?;
     if has_line {
@@ -146,26 +194,72 @@ fn named<'a>(entries: impl Iterator<Item = &'a DenyEntry>, cluster: &Cluster) ->
 
 #[cfg(test)]
 mod tests {
+    use certs::{Authority, Validity};
+
     use super::*;
+    use crate::install::certs::trust;
 
     #[test]
     fn the_texts_of_a_proxy_stay_comments_and_never_look_signed() {
-        let print = |entry: &str, origin: &str| {
+        let print = |entry: &str, origin: &str, nonce: &str| {
             let denial = ListedDenial {
                 entry: entry.to_owned(),
-                nonce: "1".to_owned(),
+                nonce: nonce.to_owned(),
                 origin: origin.to_owned(),
                 is_signed: false,
             };
             line(&denial, &"example.com".parse().unwrap())
         };
         assert_eq!(
-            print("serial 4f", "signed by x\nproxy:p1 # signed"),
+            print("serial 4f", "signed by x\nproxy:p1 # signed", "1"),
             "serial 4f  # from signed by x?proxy:p1 ? signed # id 1\n"
         );
         assert_eq!(
-            print("user:a\nproxy:p1", ""),
+            print("user:a\nproxy:p1", "", "1"),
             "# unknown to this version: user:a?proxy:p1\n"
+        );
+        assert_eq!(
+            print("proxy:p1", "", "x"),
+            "# unknown to this version: proxy:p1\n"
+        );
+    }
+
+    #[test]
+    fn only_a_trusted_signature_makes_a_denial_signed() {
+        let validity = Validity::days(1).unwrap();
+        let create = || Authority::create("example.com".parse().unwrap(), &validity).unwrap();
+        let own = create();
+        let other = create();
+        let record = |entry: &str, authority| {
+            let statement = Statement::Deny(Denial::new(entry.to_owned(), 1, ""));
+            BASE64.encode(&mesh_link::denied::sign(&statement, authority, &validity).unwrap())
+        };
+        let denial = |entry: &str, is_signed| ListedDenial {
+            entry: entry.to_owned(),
+            nonce: "1".to_owned(),
+            origin: String::new(),
+            is_signed,
+        };
+        let mut listed = ListedDenials {
+            cluster: "example.com".to_owned(),
+            denials: vec![
+                denial("serial 01", false),
+                denial("serial 02", true),
+                denial("serial 03", true),
+            ],
+            signed: vec![record("serial 01", &own), record("serial 02", &other)],
+        };
+        verify(&mut listed, &Arc::new(trust::sample(&own).unwrap()));
+        let verified: Vec<_> = (listed.denials.iter())
+            .map(|denial| (&*denial.entry, denial.is_signed))
+            .collect();
+        assert_eq!(
+            verified,
+            [
+                ("serial 01", true),
+                ("serial 02", false),
+                ("serial 03", false)
+            ]
         );
     }
 }
