@@ -24,12 +24,12 @@ class Denials(unittest.TestCase):
         eventually(lambda: self.assertEqual(len(self.saved_records()), 1))
 
         # Without proxies, the new agent has only its Secret.
-        operator.run("""
-            kubectl -n mesh scale statefulset proxy --replicas 0
-            kubectl -n mesh wait pods --all --for delete --timeout 3m
-            kubectl -n mesh-agent delete pods --all
-        """)
         try:
+            operator.run("""
+                kubectl -n mesh scale statefulset proxy --replicas 0
+                kubectl -n mesh wait pods --selector app.kubernetes.io/component=proxy --for delete --timeout 2m
+                kubectl -n mesh-agent delete pods --all
+            """)
             eventually(lambda: self.assertIn("proxy:retired", operator.run(f"{AGENT} mesh certs deny --list")))
         finally:
             operator.run("""
