@@ -392,10 +392,10 @@ impl<'a> PendingProxyConnection<'a> {
         result
     }
 
-    /// Merges the deny lists, and closes the connection.
+    /// Merges the signed records of the deny lists, and closes the connection.
     async fn exchange_denials(self, context: &PoolContext) -> Result<(), FailedAttempt> {
         let denials = &context.denials;
-        let exchange = denials.exchange(&self.dialled.connection, denials.scope());
+        let exchange = denials.exchange(&self.dialled.connection, Scope::Signed);
         let is_complete = exchange.await;
         connect::close(&self.dialled.endpoint, CloseCode::Done, "").await;
         let failed = || FailedAttempt::new(ConnectErrorKind::Failed, "the exchange failed".into());

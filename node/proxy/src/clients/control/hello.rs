@@ -15,6 +15,7 @@ use mesh_link::connect::FrameStream;
 use mesh_link::quic::frames::FrameReader;
 use mesh_link::quic::{Connection, SendStream, transport};
 use mesh_link::trust::Side;
+use mesh_proto::denials::Scope;
 use mesh_proto::name::AgentName;
 use mesh_proto::refusal::Reason;
 use mesh_proto::wire::{
@@ -41,10 +42,10 @@ impl AgentServer {
             return Err(HelloError::NotControl);
         };
 
-        let scope = self.settings.denial_scope(agent);
         if open.is_for_denials() {
+            // A denial closes only registered connections, so this one gets no more than a denied node does.
             let mut stream = FrameStream { send, recv, reader };
-            Box::pin(self.settings.denials.serve(&mut stream, scope)).await;
+            Box::pin(self.settings.denials.serve(&mut stream, Scope::Signed)).await;
             return Err(HelloError::Probe);
         }
         if open.is_probe() {
@@ -142,7 +143,7 @@ impl AgentServer {
         let site_certificates = self.acme.changes();
         let members = self.members(quic, sent_members.clone(), share.as_ref(), sent_certificate);
         let members = self.with_round_trips(members, &sent_members);
-        let sent_denials = self.settings.denials.status_for(scope);
+        let sent_denials = self.denial_status(agent);
         let members = members.with_denial_status(sent_denials);
         let sent_wait = members.certificate_wait();
         answer.extend(self.env.hooks.encode(&ProxyFrame::Members(members))?);
