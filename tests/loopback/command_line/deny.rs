@@ -1,5 +1,6 @@
 //! `mesh certs deny` in a cluster of two proxies. The CA is in the working directory, where only `--dir .` finds it.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::path::PathBuf;
 
@@ -11,6 +12,8 @@ use mesh_harness::command_line::checked;
 use mesh_harness::pki::Pki;
 use mesh_harness::processes::{CLUSTER, Fleet, SHORT_TIMERS};
 use mesh_harness::{Result, http, probe, quic};
+use mesh_proto::denials::{Scope, Summary};
+use mesh_proto::wire::denials::DenialFrame;
 use mesh_proto::wire::{ALPN_AGENT, Answer, Open, OpenControl};
 
 const ADMIN: &str = "--identity admin.pem";
@@ -277,7 +280,9 @@ fn a_revoked_proxy_cannot_mislead_a_lifting() -> Result {
     cluster.deny(0, &format!("--remove - {KEY}"), 1, "nothing was lifted")?;
     ensure!(cluster.list(0)?.starts_with("proxy:proxy-2  # signed by"));
 
-    // It neither supplies the list nor confirms a lifting.
+    // It neither supplies the list nor confirms a lifting, also that of one of its two denials.
+    cluster.0.write("input", &cluster.list(0)?)?;
+    cluster.deny(0, &format!("proxy:proxy-2 {KEY}"), 0, "denied at proxy-1\n")?;
     cluster.stop_proxy(0)?;
     for words in ["--list", "--remove -"] {
         let error = cluster.deny(1, &format!("{words} {KEY}"), 1, "proxy-2")?;
@@ -306,12 +311,37 @@ async fn the_idle_connections_of_a_denied_node_keep_no_other_from_the_list() -> 
     Ok(())
 }
 
+/// A denial would not close this connection, because it is not registered.
+#[tokio::test]
+async fn a_signer_without_a_hello_exchanges_only_signed_records() -> Result {
+    let cluster = Cluster::start()?;
+    let signer = cluster.0.pki.issue(Kind::Agent, "signer")?;
+    let signer = quic::connect(cluster.0.proxies[0].quic, &signer, ALPN_AGENT).await?;
+    let open = Open::Control(OpenControl::for_denials());
+    let (_, mut send, mut recv) = quic::ask(&signer.connection, &open).await?;
+    let empty = |scope| DenialFrame::Summary {
+        summary: Summary {
+            scope,
+            buckets: BTreeMap::new(),
+        },
+        is_lost: false,
+    };
+    quic::write(&mut send, &empty(Scope::All)).await?;
+    let answer: DenialFrame = quic::read(&mut recv).await?;
+    assert_eq!(answer, empty(Scope::Signed));
+    Ok(())
+}
+
 #[test]
 fn the_serial_of_a_proxy_needs_the_key() -> Result {
     let mut cluster = Cluster::start()?;
     let authority = certs::inspect_file(&cluster.0.dir().join("ca.pem"))?.remove(0);
     let entry = format!("serial {} {KEY}", authority.serial);
     cluster.deny(0, &entry, 2, "the serial number of the CA")?;
+    let at_listener = format!("certs deny {entry} --admin {}", cluster.0.proxies[0].admin);
+    let words: Vec<&str> = at_listener.split(' ').collect();
+    let (_, error) = cluster.0.exits(&words, 2)?;
+    ensure!(error.contains("the serial number of the CA"), "{error}");
 
     let certificate = certs::inspect_file(&cluster.0.dir().join("proxy-2.pem"))?.remove(0);
     let entry = format!("serial {}", certificate.serial);
@@ -344,7 +374,8 @@ fn thousands_of_entries_are_denied_and_lifted_from_standard_input() -> Result {
     cluster.deny(1, &lift, 0, "lifted at proxy-1 and proxy-2")?;
     assert_eq!(cluster.list(0)?, "");
     cluster.0.write("input", "")?;
-    cluster.deny(1, &lift, 0, "has no entry").map(drop)
+    cluster.deny(1, &format!("- {KEY}"), 0, "has no entry")?;
+    cluster.deny(1, &lift, 1, "has no entry").map(drop)
 }
 
 #[tokio::test]

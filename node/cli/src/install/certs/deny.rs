@@ -31,7 +31,7 @@ use self::delivery::Change;
 pub(crate) use self::delivery::{Delivery, how_to_retire};
 use self::lines::Lines;
 use super::authority_dir::{self, FoundAuthority};
-use super::records;
+use super::records::{self, SignedDenial};
 use crate::client::admin::{self, AdminArgs, AdminClient};
 use crate::client::identity::Logins;
 use crate::terminal::error::{CliError, failed, usage};
@@ -99,21 +99,24 @@ impl DenyArgs {
 pub(super) fn run(args: &DenyArgs) -> Result<(), CliError> {
     let lines = Lines::of_arguments(&args.entry)?;
     if lines.is_empty() && !args.list {
-        // A filtered list can be empty.
-        remark("warning: standard input has no entry, so nothing was changed\n");
+        const EMPTY: &str = "standard input has no entry, so nothing was changed";
+        if args.remove {
+            return Err(failed(EMPTY));
+        }
+        // A rotation signs the lines of a filtered list, which can be empty.
+        remark(&format!("warning: {EMPTY}\n"));
         return Ok(());
     }
     let needs_key = args.dir.is_some() || args.remove || lines.names_own_proxy();
     let key = needs_key.then(|| args.load_key()).transpose()?;
-    let apply = |cluster: &Cluster, signed: &mut BTreeSet<DenyEntry>| {
+    let apply = |cluster: &Cluster, signed: Vec<SignedDenial>| {
         if args.remove {
-            for entry in lines.signed_entries(cluster) {
-                signed.remove(&entry);
-            }
-        } else {
-            let entries = lines.known_entries(cluster);
-            signed.extend(entries.filter(|entry| args.is_signed(entry, cluster)));
+            return lines.not_lifted(cluster, signed);
         }
+        let new = lines.known_entries(cluster);
+        let new = new.filter(|entry| args.is_signed(entry, cluster));
+        let existing = signed.into_iter().map(|denial| denial.entry);
+        existing.chain(new).collect()
     };
     with_contact(args, key.as_ref(), &apply, &async |contact, key| {
         if args.list {
@@ -155,7 +158,7 @@ async fn deny(
     let client = &contact.client;
     let cluster = &contact.cluster;
     reject_own_certificate(client, entries)?;
-    reject_authority(client, entries)?;
+    reject_authority(client, key, entries)?;
     let (to_sign, unsigned): (Vec<_>, Vec<_>) = entries
         .iter()
         .partition(|entry| args.is_signed(entry, cluster));
@@ -234,11 +237,16 @@ fn reject_own_certificate(client: &AdminClient, entries: &[DenyEntry]) -> Result
 }
 
 /// `mesh certs show` prints the serial number of the CA too, and its entry would deny no one.
-fn reject_authority(client: &AdminClient, entries: &[DenyEntry]) -> Result<(), CliError> {
+fn reject_authority(
+    client: &AdminClient,
+    key: Option<&FoundAuthority>,
+    entries: &[DenyEntry],
+) -> Result<(), CliError> {
     let list = DenyList::from_entries(entries.iter().cloned().collect());
     let pem = client
         .user_config()
-        .map(|user| user.credentials.authorities_pem());
+        .map(|user| user.credentials.authorities_pem())
+        .or_else(|| key.map(|key| key.authority.ca_pem().to_owned()));
     let authorities = pem.and_then(|pem| certs::inspect_pem(pem.as_bytes()).ok());
     match authorities
         .iter()

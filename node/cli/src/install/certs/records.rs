@@ -2,13 +2,14 @@
 //!
 //! A signer may use that directory for its state, so the file can also have unsigned denials, which must stay.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use certs::{Validity, format_utc};
+use mesh_config::api::admin_api::ListedDenial;
 use mesh_config::{DenyEntry, DenyList, ProxySpec};
 use mesh_link::denied::{self, Authorities, DenialRole, Denials, FILE_NAME};
 use mesh_proto::denials::{Denial, Scope, Statement};
+use mesh_proto::name::Cluster;
 
 use super::authority_dir::FoundAuthority;
 use super::{authority_error, now_secs, trust};
@@ -57,13 +58,28 @@ pub(super) fn unsaved(key: &FoundAuthority, new: Vec<Vec<u8>>) -> Result<Arc<Den
     ))
 }
 
-/// Returns the entries that the file has with a signature, or none if it cannot be read.
-pub(super) fn signed_entries(key: &FoundAuthority) -> BTreeSet<DenyEntry> {
+/// An entry can be denied several times, each with its own nonce.
+pub(super) struct SignedDenial {
+    pub(super) entry: DenyEntry,
+    pub(super) nonce: u64,
+}
+
+/// Returns the signed denials of the file, or none if it cannot be read.
+pub(super) fn signed_denials(key: &FoundAuthority) -> Vec<SignedDenial> {
     let listed = read(key, Vec::new()).map(|denials| denials.listed(Scope::Signed).denials);
-    let listed = listed.unwrap_or_default().into_iter();
-    listed
-        .filter_map(|denial| DenyEntry::parse(&denial.entry, key.authority.cluster()).ok())
-        .collect()
+    signed_in(&listed.unwrap_or_default(), key.authority.cluster())
+}
+
+/// Returns the denials that a list calls signed.
+pub(super) fn signed_in(listed: &[ListedDenial], cluster: &Cluster) -> Vec<SignedDenial> {
+    let parse = |denial: &ListedDenial| {
+        Some(SignedDenial {
+            entry: DenyEntry::parse(&denial.entry, cluster).ok()?,
+            nonce: denial.nonce.parse().ok()?,
+        })
+    };
+    let signed = listed.iter().filter(|denial| denial.is_signed);
+    signed.filter_map(parse).collect()
 }
 
 /// Adds records to the file. A failure is only a warning, because nodes also receive them from the proxies.

@@ -1,5 +1,6 @@
 //! The signed records for a node's join file, without which a revoked proxy could be the first that it trusts.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use certs::statement::SignedStatement;
@@ -50,7 +51,8 @@ pub(super) fn collect(
 /// Leaves out the lifted lines, so that a stale file cannot undo a lifting.
 fn sign_lines(key: &FoundAuthority, file: &Path) -> Result<Vec<Vec<u8>>, CliError> {
     let cluster = key.authority.cluster();
-    let known = records::signed_entries(key);
+    let known = records::signed_denials(key).into_iter();
+    let known: BTreeSet<DenyEntry> = known.map(|denial| denial.entry).collect();
     let lines = Lines::of_file("--deny", file)?;
     let entries: Vec<DenyEntry> = lines.known_entries(cluster).collect();
     let saved = records::read(key, Vec::new());

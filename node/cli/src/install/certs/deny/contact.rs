@@ -18,7 +18,8 @@ use super::DenyArgs;
 use super::delivery::{self, LIST_PATH, SCOPE_PATH, TOO_OLD};
 use crate::client::admin::{self, AdminClient, ClientError};
 use crate::install::certs::authority_dir::{self, FoundAuthority};
-use crate::install::certs::{authority_error, records};
+use crate::install::certs::authority_error;
+use crate::install::certs::records::{self, SignedDenial};
 use crate::process::runtime::block_on;
 use crate::terminal::error::{CliError, failed, usage};
 use crate::terminal::print::remark;
@@ -35,8 +36,9 @@ const ADVERTISED_MAX: usize = 16;
 /// The most proxies that are contacted at one time.
 const CONCURRENT_MAX: usize = 32;
 
-/// Changes the signed entries of a cluster as the command will. The proxies that they then cover are avoided.
-type ApplyChange<'a> = &'a dyn Fn(&Cluster, &mut BTreeSet<DenyEntry>);
+/// Takes the signed denials of a cluster, and returns its signed entries after the command. The proxies that they cover
+/// are avoided.
+type ApplyChange<'a> = &'a dyn Fn(&Cluster, Vec<SignedDenial>) -> BTreeSet<DenyEntry>;
 
 /// The node of a command, and its list.
 pub(super) struct Contact {
@@ -225,11 +227,9 @@ impl Search<'_> {
                 key.authority.cluster()
             ))));
         }
-        let signed = listed.denials.iter().filter(|denial| denial.is_signed);
-        let signed = signed.filter_map(|denial| DenyEntry::parse(&denial.entry, &cluster).ok());
-        let mut avoided: BTreeSet<DenyEntry> = signed.collect();
-        avoided.extend(self.key.into_iter().flat_map(records::signed_entries));
-        (self.apply)(&cluster, &mut avoided);
+        let mut signed = records::signed_in(&listed.denials, &cluster);
+        signed.extend(self.key.into_iter().flat_map(records::signed_denials));
+        let avoided = (self.apply)(&cluster, signed);
         let denied = match client.last_proxy() {
             Some(name) => client
                 .avoid(DenyList::from_entries(avoided))

@@ -1,5 +1,6 @@
 //! The entries that the operator has written, before the cluster is known.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use mesh_config::DenyEntry;
@@ -8,6 +9,7 @@ use mesh_io::message::has_pem_key;
 use mesh_proto::name::Cluster;
 
 use crate::client::admin::{AdminClient, address_in};
+use crate::install::certs::records::SignedDenial;
 use crate::terminal::error::{CliError, usage};
 use crate::terminal::input::read_standard_input;
 
@@ -121,10 +123,24 @@ impl Lines {
         lines.filter_map(move |line| DenyEntry::parse(&line.entry, cluster).ok())
     }
 
-    /// Like [`Self::known_entries`], for the lines that can name a signed denial.
-    pub(super) fn signed_entries(&self, cluster: &Cluster) -> impl Iterator<Item = DenyEntry> {
+    /// Returns the entries of the denials in `signed` that remain when these lines are lifted.
+    pub(super) fn not_lifted(
+        &self,
+        cluster: &Cluster,
+        signed: Vec<SignedDenial>,
+    ) -> BTreeSet<DenyEntry> {
         let lines = self.0.iter().filter(|line| line.names_signed);
-        lines.filter_map(move |line| DenyEntry::parse(&line.entry, cluster).ok())
+        let named: BTreeSet<_> = lines
+            .filter_map(|line| Some((DenyEntry::parse(&line.entry, cluster).ok()?, line.nonce)))
+            .collect();
+        let is_named = |entry: &DenyEntry, nonce| named.contains(&(entry.clone(), nonce));
+        signed
+            .into_iter()
+            .filter(|denial| {
+                !is_named(&denial.entry, None) && !is_named(&denial.entry, Some(denial.nonce))
+            })
+            .map(|denial| denial.entry)
+            .collect()
     }
 
     /// Returns the entries. The signer supplies the names for email addresses.
