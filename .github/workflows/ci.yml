@@ -16,7 +16,7 @@ permissions:
 
 env:
   # Overrides rust-toolchain.toml, because each newer compiler has new warnings.
-  RUSTUP_TOOLCHAIN: 1.95.0
+  RUSTUP_TOOLCHAIN: 1.100.1
 
 concurrency:
   group: ci-${{ github.event_name }}-${{ github.ref }}
@@ -42,7 +42,7 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - uses: dtolnay/rust-toolchain@1.95.0
+      - uses: dtolnay/rust-toolchain@1.100.1
       - uses: Swatinem/rust-cache@v2
       - run: sudo apt-get update && sudo apt-get install -y protobuf-compiler libprotobuf-dev
       - run: cargo doc --locked --workspace --all-features --no-deps --document-private-items
@@ -60,7 +60,7 @@ jobs:
           persist-credentials: false
       - uses: EmbarkStudios/cargo-deny-action@v2
         with:
-          rust-version: 1.95.0
+          rust-version: 1.100.1
 
   # The following jobs replace `checks` each week. Together they run what `MESH_TEST_DEPTH=full .ci/run` does, except for the
   # lints of scripts and workflows, whose results change only with a commit.
@@ -72,7 +72,7 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - uses: dtolnay/rust-toolchain@1.95.0
+      - uses: dtolnay/rust-toolchain@1.100.1
         with:
           components: rustfmt, clippy
       - run: sudo apt-get update && sudo apt-get install -y protobuf-compiler libprotobuf-dev

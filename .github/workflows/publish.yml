@@ -9,7 +9,7 @@ permissions:
 
 env:
   # Overrides rust-toolchain.toml, because each newer compiler has new warnings.
-  RUSTUP_TOOLCHAIN: 1.95.0
+  RUSTUP_TOOLCHAIN: 1.100.1
 
 jobs:
   # Finds a wrong tag before the builds, which take hours.
@@ -48,7 +48,7 @@ jobs:
           persist-credentials: false
       - uses: actions/configure-pages@v6
         id: pages
-      - uses: dtolnay/rust-toolchain@1.95.0
+      - uses: dtolnay/rust-toolchain@1.100.1
       - uses: taiki-e/install-action@v2
         with:
           tool: mdbook@0.5.2

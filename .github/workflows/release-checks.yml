@@ -24,7 +24,7 @@ permissions:
 
 env:
   # Overrides rust-toolchain.toml, because each newer compiler has new warnings.
-  RUSTUP_TOOLCHAIN: 1.95.0
+  RUSTUP_TOOLCHAIN: 1.100.1
 
 concurrency:
   group: release-checks-${{ github.ref }}
@@ -47,7 +47,7 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - uses: dtolnay/rust-toolchain@1.95.0
+      - uses: dtolnay/rust-toolchain@1.100.1
       - run: cargo build --locked --release --package node --bin mesh --target "$CPU-apple-darwin"
       - run: mkdir -p "programs/$CPU" && cp "target/$CPU-apple-darwin/release/mesh" "programs/$CPU"
       - name: Check that it needs only libraries of macOS
@@ -109,7 +109,7 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - uses: dtolnay/rust-toolchain@1.95.0
+      - uses: dtolnay/rust-toolchain@1.100.1
       - run: sudo apt-get update && sudo apt-get install -y gcc-mingw-w64-x86-64 nasm zip
       - run: deploy/release --windows
       - uses: actions/upload-artifact@v7

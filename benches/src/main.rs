@@ -69,6 +69,9 @@ mod scrape;
 mod service;
 mod subjects;
 
+// Only the benchmarks of single functions use it; Cargo.toml says why it is no dev-dependency.
+use criterion as _;
+
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;

@@ -1,11 +1,11 @@
 # From the root of the repository: docker build --tag mesh --file deploy/docker/Dockerfile .
 
-FROM rust:1.95.0-slim-bookworm AS build
+FROM rust:1.100.1-slim-bookworm AS build
 RUN apt-get update \
     && apt-get install --yes --no-install-recommends ca-certificates musl-tools protobuf-compiler libprotobuf-dev \
     && if [ "$(uname -m)" = x86_64 ]; then apt-get install --yes --no-install-recommends libllvmlibc-19-dev; fi
 # Use this image's toolchain; rust-toolchain.toml would make rustup download another one.
-ENV RUSTUP_TOOLCHAIN=1.95.0
+ENV RUSTUP_TOOLCHAIN=1.100.1
 WORKDIR /src
 COPY . .
 # The commit that `mesh --version` shows; the context has no .git.

@@ -50,10 +50,8 @@ fn from_hex(text: &str) -> Vec<u8> {
         .filter(|c| *c != ' ')
         .map(|c| u8::try_from(c.to_digit(16).expect("a hex digit")).unwrap())
         .collect();
-    digits
-        .chunks_exact(2)
-        .map(|pair| pair[0] << 4 | pair[1])
-        .collect()
+    let (pairs, _) = digits.as_chunks();
+    pairs.iter().map(|[high, low]| high << 4 | low).collect()
 }
 
 fn to_hex(bytes: &[u8]) -> String {

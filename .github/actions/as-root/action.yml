@@ -1,5 +1,5 @@
 name: Run as root
-description: Installs Rust, and runs a script as root, which the tests need for network namespaces and systemd.
+description: Installs Rust and Node.js, and runs a script as root, which the tests need for network namespaces and systemd.
 
 inputs:
   run:
@@ -12,9 +12,12 @@ inputs:
 runs:
   using: composite
   steps:
-    - uses: dtolnay/rust-toolchain@1.95.0
+    - uses: dtolnay/rust-toolchain@1.100.1
       with:
         components: rustfmt, clippy
+    - uses: actions/setup-node@v6
+      with:
+        node-version: 26
     - uses: taiki-e/install-action@v2
       with:
         tool: nextest,mdbook@0.5.2

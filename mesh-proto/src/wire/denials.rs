@@ -157,10 +157,9 @@ impl Frame for DenialFrame {
 }
 
 fn summary((has_all, is_lost, buckets): (bool, bool, &[u8])) -> DenialFrame {
-    let buckets = buckets.chunks_exact(BUCKET_BYTES).filter_map(|bucket| {
-        let (number, digest) = bucket.split_first_chunk()?;
-        let digest = u128::from_be_bytes(digest.try_into().ok()?);
-        Some((u16::from_be_bytes(*number), digest))
+    let (buckets, _) = buckets.as_chunks::<BUCKET_BYTES>();
+    let buckets = buckets.iter().map(|&[high, low, digest @ ..]| {
+        (u16::from_be_bytes([high, low]), u128::from_be_bytes(digest))
     });
     let summary = Summary {
         scope: if has_all { Scope::All } else { Scope::Signed },

@@ -208,7 +208,7 @@ fn thundering_herd_is_paced() {
         world.start(0);
         world.run(seconds(200));
         let rates = self::rates(&world, from);
-        println!("{:>50}: after its restart {:.1?}", "", &rates);
+        println!("{:>50}: after its restart {rates:.1?}", "");
         for (most, mean, _) in &rates {
             assert!(
                 *mean <= BUDGET * 1.3,

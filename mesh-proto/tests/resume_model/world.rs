@@ -357,7 +357,7 @@ impl World {
             1 => self.should_move = true,
             2 => self.ends[Side::Agent as usize].stream.request_move(),
             3 => {
-                let limit = Some(2 * size).filter(|_| size.is_multiple_of(2));
+                let limit = size.is_multiple_of(2).then_some(2 * size);
                 self.ends[side as usize].stream.limit_in_flight(limit);
             }
             _ => {

@@ -11,7 +11,7 @@ use mesh_config::{AgentSpec, CredentialFiles, Enrolled, ReplacedCertificates, Ro
 use mesh_io::throttle::Throttle;
 use mesh_link::renewal::{self, AttemptError};
 use mesh_proto::backoff::Backoff;
-use rand::Rng as _;
+use rand::RngExt as _;
 
 use super::Parts;
 

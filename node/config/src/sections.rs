@@ -257,7 +257,7 @@ pub(super) fn read(check: &mut Checker<'_>) -> Option<NodeSpec<RoleBase>> {
         check,
         listeners,
         quic_listen,
-        Some(&transport).filter(|_| role == Some(Role::Proxy)),
+        (role == Some(Role::Proxy)).then_some(&transport),
     );
     spec.transport = transport;
     spec.keys.root = RootKeys::read(check, "").unwrap_or_default();

@@ -51,7 +51,7 @@ use mesh_io::net::Network;
 use mesh_proto::name::{NodeName, ServiceName};
 use mesh_quic::random::Random;
 use parking_lot::Mutex;
-use rand::Rng as _;
+use rand::RngExt as _;
 use tokio::sync::{Notify, OnceCell};
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;

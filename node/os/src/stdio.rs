@@ -112,7 +112,6 @@ pub struct CopyProgress<'a> {
 
 /// The result completes when the ssh client at the other end of the pipes has exited, even while no byte can be copied.
 /// Call this before [`take_stdout`].
-#[must_use]
 pub fn ssh_exited(progress: CopyProgress<'_>) -> BoxFuture<'_, io::Result<()>> {
     system::ssh_exited(progress)
 }

@@ -22,7 +22,7 @@ use mesh_proto::name::NodeName;
 use mesh_proto::wire::problems::AgentProblem;
 use mesh_proto::wire::{MemberState, Members};
 use parking_lot::Mutex;
-use rand::Rng as _;
+use rand::RngExt as _;
 
 use super::{LOG_TARGET, PoolContext, connect};
 

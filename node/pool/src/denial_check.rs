@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use mesh_link::connect::Remote;
 use mesh_proto::name::NodeName;
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::seq::SliceRandom as _;
 use tokio::time::sleep;
 

@@ -25,7 +25,7 @@ use mesh_proto::time::Time;
 use mesh_proto::tracker::LeaseId;
 use mesh_proto::wire::{self, ProxyHello};
 use parking_lot::{Mutex, MutexGuard};
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::StdRng;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;

@@ -20,7 +20,7 @@ use mesh_proto::name::NodeName;
 use mesh_proto::pool::Limits;
 use mesh_proto::transport_selection::PacketTransport;
 use mesh_proto::wire::Members;
-use rand::Rng as _;
+use rand::RngExt as _;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::connect::{NewProxyConnection, connect};

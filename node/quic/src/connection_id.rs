@@ -7,7 +7,7 @@
 
 use aws_lc_rs::hmac;
 use quinn_proto::{ConnectionId, ConnectionIdGenerator, InvalidCid};
-use rand::RngCore as _;
+use rand::Rng as _;
 use rand::rngs::StdRng;
 
 /// Length of the random part, in bytes.

@@ -4,7 +4,7 @@
 //! earlier connections with a stateless reset (RFC 9000, section 10.3). An idle agent then notices the restart within
 //! a keepalive interval, instead of the idle timeout.
 
-use rand::RngCore;
+use rand::Rng;
 
 /// Secret keys of a proxy's QUIC endpoint.
 #[derive(Clone)]
@@ -28,7 +28,7 @@ impl EndpointKeys {
     const LEN: usize = 64 + 8 + 64;
 
     /// Generates new keys.
-    pub fn random(rng: &mut dyn RngCore) -> Self {
+    pub fn random(rng: &mut dyn Rng) -> Self {
         let mut bytes = [0; Self::LEN];
         rng.fill_bytes(&mut bytes);
         Self::from_bytes(&bytes)

@@ -134,7 +134,7 @@ mod tests {
     use quinn::VarInt;
     use quinn_proto::coding::Codec as _;
     use rand::rngs::StdRng;
-    use rand::{Rng as _, SeedableRng as _};
+    use rand::{RngExt as _, SeedableRng as _};
 
     use super::*;
 

@@ -3,8 +3,9 @@
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use rand::rngs::StdRng;
-use rand::{RngCore as _, SeedableRng as _};
+use rand::rand_core::UnwrapErr;
+use rand::rngs::{StdRng, SysRng};
+use rand::{Rng as _, SeedableRng as _};
 
 /// A source of independent random number generators.
 #[derive(Clone)]
@@ -44,7 +45,7 @@ impl Random {
     #[must_use]
     pub fn generator(&self) -> StdRng {
         match &self.0 {
-            Source::System => StdRng::from_os_rng(),
+            Source::System => StdRng::from_rng(&mut UnwrapErr(SysRng)),
             Source::Seeded(seeds) => {
                 let mut seeds = seeds.lock().unwrap_or_else(PoisonError::into_inner);
                 StdRng::from_rng(&mut *seeds)

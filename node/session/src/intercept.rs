@@ -18,7 +18,7 @@ use mesh_proto::intercept::Flag;
 use mesh_proto::name::{NodeName, ServiceName};
 use mesh_quic::random::Random;
 use procfs::process::Process;
-use rand::Rng as _;
+use rand::RngExt as _;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::sync::CancellationToken;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use mesh_io::net::BoxFuture;
 use mesh_proto::backoff::Backoff;
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::StdRng;
 use tokio::time::Instant;
 

@@ -14,7 +14,7 @@ use mesh_link::connect::{ConnectErrorKind, Remote};
 use mesh_proto::backoff::Backoff;
 use mesh_proto::distance::is_near;
 use mesh_proto::transport_selection::PacketTransport;
-use rand::Rng as _;
+use rand::RngExt as _;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::ClientContext;

@@ -16,7 +16,7 @@ use mesh_proto::backoff::Backoff;
 use mesh_proto::close::CloseCode;
 use mesh_proto::transport_selection::PacketTransport;
 use mesh_proto::wire::UserFrame;
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::StdRng;
 use tokio::time::Instant;
 

@@ -183,7 +183,6 @@ impl FaultWaiter {
                 self.0 = Box::pin(std::future::ready(fault));
                 match fault {
                     Fault::Error => Err(io::Error::other("the test broke this socket")),
-                    #[expect(clippy::panic, reason = "the test requests it")]
                     Fault::Panic => panic!("the test requested this panic"),
                 }
             }

@@ -35,7 +35,6 @@ impl ScriptedNetwork {
     ///
     /// # Panics
     /// If an answer contains an invalid IP address.
-    #[expect(clippy::expect_used, reason = "tests have them as constants")]
     pub fn name(&self, host: &str, answers: &[&[&str]]) {
         let parse = |ip: &&str| ip.parse().expect("an IP address");
         let answers = answers

@@ -10,7 +10,7 @@ use mesh_harness::sim::{Link, NodeId, Service, World, echoes, run};
 use node::proxy::Dialer;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 

@@ -7,7 +7,7 @@ use anyhow::ensure;
 use mesh_harness::sim::{Link, NodeId, World, run};
 use mesh_harness::{Result, depth};
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use super::support::{MS, SECOND, connects, to_count};
 

@@ -15,7 +15,7 @@ use mesh_proto::allow::AllowList;
 use node::config::TrustConfig;
 use node::proxy::tunnels::TunnelState;
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 /// Number of random changes.
 const CHANGES: usize = 60;

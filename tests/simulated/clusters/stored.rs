@@ -18,7 +18,7 @@ use node::proxy::Phase;
 use node::store::{Revision, Store};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use crate::clusters::fleet::{LIVE, cluster, trust_of, trusts, tunnel_count};
 

@@ -3,7 +3,7 @@
 use anyhow::{Context as _, ensure};
 use mesh_harness::Result;
 use mesh_harness::sim::{NodeId, Service, World, echoes};
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::seq::IndexedRandom as _;
 
 use crate::explore::fleet::{RandomFleet, SECOND};

@@ -7,7 +7,7 @@ use mesh_harness::Result;
 use mesh_harness::sim::{
     Answer, Balancing, Fleet, Link, Mapping, NatConfig, NodeId, Running, Service, World,
 };
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
 

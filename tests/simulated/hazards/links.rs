@@ -10,7 +10,7 @@ use mesh_harness::sim::{
 use mesh_harness::{Result, depth};
 use node::config::Congestion;
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use tokio::io::AsyncReadExt as _;
 
 use super::distance::Path;

@@ -7,7 +7,7 @@ use anyhow::ensure;
 use mesh_harness::Result;
 use mesh_harness::sim::{NodeId, Running, World, echoes};
 use node::proxy::{Dialer, DialerError};
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;

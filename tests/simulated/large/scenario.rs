@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use anyhow::ensure;
 use mesh_harness::sim::{NodeId, World};
 use mesh_harness::{Result, depth};
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::seq::SliceRandom as _;
 
 use crate::large::fleet::{LoadedFleet, SECOND, healthy};

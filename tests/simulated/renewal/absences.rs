@@ -7,7 +7,7 @@ use mesh_harness::Result;
 use mesh_harness::sim::{self, NodeId, World};
 use mesh_proto::name::NodeName;
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use super::support::{
     DAY_SECS, LIFETIMES, deny, issue, left, save, skip_hours, start_agent, start_signer_in,

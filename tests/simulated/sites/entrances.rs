@@ -12,7 +12,7 @@ use mesh_proto::principal::Principal;
 use mesh_proxy::{Caller, Reader, View};
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom as _;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 const CONFIGS: u64 = 16;

@@ -4,7 +4,7 @@ use anyhow::ensure;
 use mesh_harness::Result;
 use mesh_harness::sim::{Balancing, Link, run};
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use super::support::{
     CONNECT_BOUND, IDLE_TIMEOUT, MINUTE, MS, SECOND, UDP, connected_within, connects, dial_echo,

@@ -9,7 +9,7 @@ use mesh_harness::clusters::{A, trust, tunnel};
 use mesh_harness::pki::Pki;
 use mesh_harness::sim::{Balancing, HostId, NodeId, Service, World, run};
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::support::{

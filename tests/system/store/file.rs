@@ -12,7 +12,7 @@ use node::store::{
     Clock, Listing, RedbLimits, RedbStore, Revision, Store as _, StoreError, StoreUrl,
 };
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use redb::{Database, TableDefinition};
 use tempfile::TempDir;
 use tokio::time::Instant;

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use mesh_harness::{Result, depth};
 use node::store::{Clock, Event, RedbStore, Revision, Store as _};
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 /// The file that the child process writes to. Only the child process has this variable.
 const PATH: &str = "MESH_STORE_WRITER_PATH";

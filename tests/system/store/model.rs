@@ -8,7 +8,7 @@ use mesh_harness::Result;
 use node::store::{Entry, Event, Revision, StoreError};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use crate::over_engines;
 use crate::store::support::{Engine, next_many};

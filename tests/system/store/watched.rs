@@ -14,7 +14,7 @@ use node::store::{
     WatchedPrefix,
 };
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use tempfile::TempDir;
 use tokio::time::Instant;
 

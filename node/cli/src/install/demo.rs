@@ -15,7 +15,7 @@ use mesh_config::join::JoinFile;
 use mesh_config::{LogConfig, Settings, Sources};
 use mesh_io::message::shell_word;
 use mesh_proxy::{Phase, Proxy, ProxyParts};
-use rand::RngCore as _;
+use rand::Rng as _;
 use tokio::net::TcpStream;
 use tower_http::services::ServeDir;
 

@@ -15,7 +15,6 @@ pub enum CliError {
 
 impl CliError {
     /// The exit code of the process.
-    #[must_use]
     pub fn exit_code(&self) -> ExitCode {
         match self {
             Self::Usage(_) => ExitCode::from(2),

@@ -81,7 +81,7 @@ pub(super) fn health_check() -> Setting<HealthCheck> {
             Some(HealthCheck::Http(HttpCheck {
                 path: text.to_owned(),
                 host: None,
-                statuses: vec![200..=299],
+                statuses: std::iter::once(200..=299).collect(),
             }))
         } else {
             let what = format!("{} is not a health check", quoted(text));

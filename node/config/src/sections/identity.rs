@@ -121,7 +121,7 @@ fn apply_state(
     }
     // An identity must never replace the enrolment file, which other machines may share.
     let is_writable = !is_enrolment || matches!(loaded.files, CredentialFiles::State(_));
-    renewal.files = Some(loaded.files.clone()).filter(|_| is_writable);
+    renewal.files = is_writable.then(|| loaded.files.clone());
     Some(loaded)
 }
 

@@ -145,7 +145,7 @@ fn a_plan_names_the_sites_that_a_narrowed_grant_closes() {
         let line = |effect| format!("{effect} by {named}: site b.test/ at 127.0.0.1:1 (grants)");
         assert_eq!(of_sites(&files, &wide, &narrow), [line("lost")]);
         assert_eq!(of_sites(&files, &narrow, &wide), [line("gained")]);
-        let other = narrow.clone() + &grant(who, "'a2'");
+        let other = narrow + &grant(who, "'a2'");
         assert!(of_sites(&files, &wide, &other).is_empty(), "{who}");
     }
 }

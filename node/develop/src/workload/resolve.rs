@@ -14,7 +14,7 @@ use mesh_io::net::Network;
 use mesh_proto::name::NodeName;
 use mesh_proto::target::{HostName, Target};
 use mesh_quic::random::Random;
-use rand::Rng as _;
+use rand::RngExt as _;
 use simple_dns::rdata::RData;
 use simple_dns::{
     CLASS, Name, Packet, PacketFlag, Question, RCODE, ResourceRecord, TYPE, header_buffer,

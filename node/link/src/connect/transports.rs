@@ -19,7 +19,7 @@ use mesh_proto::transport_selection::{AttemptPlan, PacketTransport, TransportSel
 use mesh_proto::tunnel::DialAddress;
 use mesh_quic::random::Random;
 use parking_lot::{Mutex, MutexGuard};
-use rand::Rng as _;
+use rand::RngExt as _;
 use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use mesh_io::clock::WallClock;
 use mesh_proto::epoch;
 pub use mesh_quic::keys::EndpointKeys;
-use rand::RngCore;
+use rand::Rng;
 
 use super::state_dir::StateDir;
 pub use super::state_dir::StateError;
@@ -30,7 +30,7 @@ pub struct EndpointState {
 /// [`StateError`].
 #[deprecated(note = "a proxy reads its state directory itself")]
 #[expect(deprecated, reason = "the type that this function has always returned")]
-pub fn load(dir: &Path, rng: &mut dyn RngCore) -> Result<EndpointState, StateError> {
+pub fn load(dir: &Path, rng: &mut dyn Rng) -> Result<EndpointState, StateError> {
     let mut state = StateDir::open(dir, rng)?;
     let epoch = epoch::at_start(state.last_epoch(), WallClock::system().unix_seconds());
     state.store(epoch)?;

@@ -14,7 +14,7 @@ use certs::atomic::{self, Durability, FileAccess};
 use certs::{Credentials, FileKinds};
 use data_encoding::BASE64;
 use mesh_os::fs::{is_elevated, is_own, other_readers};
-use rand::RngCore;
+use rand::Rng;
 
 use super::keys::EndpointKeys;
 
@@ -97,7 +97,7 @@ impl StateDir {
     ///
     /// # Errors
     /// Returns an error if another process uses the directory, or if the path leads through a file.
-    pub fn open(path: &Path, rng: &mut dyn RngCore) -> Result<Self, StateError> {
+    pub fn open(path: &Path, rng: &mut dyn Rng) -> Result<Self, StateError> {
         let mut locks = Locks::default();
         match locks.acquire(path) {
             Err(error) if error.is_fatal() => return Err(error),
@@ -117,7 +117,7 @@ impl StateDir {
         path: &Path,
         credentials: &Credentials,
         records: &[PathBuf],
-        rng: &mut dyn RngCore,
+        rng: &mut dyn Rng,
     ) -> Result<Self, StateError> {
         let mut locks = Locks::default();
         let claimed = locks
@@ -133,7 +133,7 @@ impl StateDir {
         }
     }
 
-    fn read(path: &Path, locks: Locks, rng: &mut dyn RngCore) -> Self {
+    fn read(path: &Path, locks: Locks, rng: &mut dyn Rng) -> Self {
         let keys = read_keys(path).ok().flatten();
         Self {
             locks,

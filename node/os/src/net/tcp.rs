@@ -52,7 +52,6 @@ impl TcpStream {
 
     /// Completes when the connection fails, without a read or a write. If the system lacks the resources to watch it,
     /// this never completes, and the next read or write reports the failure.
-    #[must_use]
     pub fn broken(&self) -> BoxFuture<'static, ()> {
         let broken = self.stream.broken();
         async move {
@@ -65,7 +64,6 @@ impl TcpStream {
 
     /// Completes when all written bytes were sent, or the connection has failed. The caller must not write afterwards.
     /// Only Linux reports this, so other systems wait for a short time.
-    #[must_use]
     pub fn sent(&self) -> BoxFuture<'static, ()> {
         #[cfg(linux)]
         {

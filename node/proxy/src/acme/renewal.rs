@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use instant_acme::CertificateIdentifier;
-use rand::Rng;
+use rand::RngExt;
 use serde::Deserialize;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
@@ -69,7 +69,7 @@ impl RenewalPlan {
         &mut self,
         answer: &Result<Option<RenewalSuggestion>, AcmeFailure>,
         now: i64,
-        rng: &mut impl Rng,
+        rng: &mut impl RngExt,
     ) {
         let interval = match answer {
             Ok(Some(suggestion)) => {

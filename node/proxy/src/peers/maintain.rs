@@ -28,7 +28,7 @@ use mesh_link::quic::keys::EndpointKeys;
 use mesh_proto::backoff::Backoff;
 use mesh_proto::name::NodeName;
 use mesh_proto::wire::{MemberState, Profile};
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::StdRng;
 use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};

@@ -8,7 +8,7 @@ use mesh_config::api::admin_api::{KnownKind, Problem};
 use mesh_io::disk::run_blocking;
 use mesh_io::live::Live;
 use mesh_link::quic::state_dir::StateDir;
-use rand::RngCore;
+use rand::Rng;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -23,7 +23,7 @@ const RETRY: Duration = Duration::from_secs(60);
 
 /// Opens the default state directory. Returns `None` without one, on a read-only host, and for the second process of a
 /// proxy. Blocks.
-pub(crate) fn open_default(config: &ProxySpec, rng: &mut dyn RngCore) -> Option<StateDir> {
+pub(crate) fn open_default(config: &ProxySpec, rng: &mut dyn Rng) -> Option<StateDir> {
     let path = &config.renewal.default_state.as_ref()?.path;
     let records = [AgentsFile::path(path), ProxyHistory::path(path)];
     StateDir::open_default(path, &config.common.credentials, &records, rng)

@@ -15,7 +15,9 @@ use fuser::asynchronous::Result;
 use mesh_config::api::sftp::{RawPacket, encode};
 use parking_lot::Mutex;
 use russh_sftp::extensions::{FSYNC, FsyncExtension, STATVFS, Statvfs, StatvfsExtension};
-use russh_sftp::protocol::{self as sftp, FileAttributes, OpenFlags, Packet, StatusCode};
+use russh_sftp::protocol::{
+    self as sftp, FileAttributes, OpenFlags, Packet, SftpHandle, StatusCode,
+};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
 use tokio::net::unix::{ReadHalf, WriteHalf};
@@ -276,7 +278,7 @@ fn is_end(packet: &Packet) -> bool {
 /// A file or a directory that is open at the agent. Dropping it closes it.
 pub(super) struct RemoteFile {
     client: Arc<SftpClient>,
-    handle: String,
+    handle: SftpHandle,
     pub(super) is_readable: bool,
     /// Whether the agent ignores the offset of a write.
     pub(super) appends: bool,
@@ -381,7 +383,7 @@ mod tests {
         };
         let opening = client.open("/file", OpenFlags::READ, None);
         describe(4, 7, 100);
-        let handle = "1".to_owned();
+        let handle = "1".into();
         respond(Packet::Handle(sftp::Handle { id: 5, handle }));
         describe(6, 7, 300);
         let mut opening = std::pin::pin!(opening);

@@ -5,6 +5,7 @@ use std::io::{self, Read as _, Seek as _};
 use std::panic::AssertUnwindSafe;
 use std::path::{Path, PathBuf};
 
+use redb::backends::FileBackend;
 use redb::{Builder, Database, DatabaseError, StorageError};
 
 use super::data::{RedbLimits, Tables, convert_error};
@@ -52,7 +53,6 @@ impl StoreFile {
         let database = match &mut self.database {
             Some(database) => database,
             closed @ None => {
-                // Closing the database releases the lock.
                 lock(&self.path, &self.file)?;
                 inspect(&self.path, &self.file)?;
                 closed.insert(open_database(&self.path, &self.file)?)
@@ -151,12 +151,9 @@ fn lock(path: &Path, file: &File) -> Result<(), StoreError> {
 /// Opens the database for writing. From now on redb may change the file.
 fn open_database(path: &Path, file: &File) -> Result<Database, StoreError> {
     let file = file.try_clone().map_err(|error| unusable(path, &error))?;
-    redb::backends::FileBackend::new(file)
-        .and_then(|backend| {
-            Builder::new()
-                .set_cache_size(CACHE_BYTES)
-                .create_with_backend(backend)
-        })
+    Builder::new()
+        .set_cache_size(CACHE_BYTES)
+        .create_with_backend(FileBackend::new(file))
         .map_err(|error| convert_open_error(path, error))
 }
 

@@ -10,7 +10,7 @@ use mesh_link::quic::StreamError;
 use mesh_proto::name::NodeName;
 use mesh_proto::refusal::Reason;
 use mesh_proto::wire::{Resume, ResumeAnswer};
-use rand::Rng as _;
+use rand::RngExt as _;
 use tokio::time::Instant;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 

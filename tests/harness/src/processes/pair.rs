@@ -1,7 +1,5 @@
 //! One proxy and its agent `a1` with default timers, and checks of both.
 
-#![expect(clippy::print_stdout, reason = "prints the peak memory of the nodes")]
-
 use std::fs;
 use std::net::SocketAddr;
 

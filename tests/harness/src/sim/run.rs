@@ -196,7 +196,6 @@ async fn catch<T>(mut future: LocalBoxFuture<'_, T>) -> std::thread::Result<T> {
     .await
 }
 
-#[expect(clippy::print_stderr, reason = "the report of a failed test")]
 fn print_failure(name: &str, seed: u64, report: &str) {
     let suite = crate::suite();
     let depth = depth("", "MESH_TEST_DEPTH=full ");

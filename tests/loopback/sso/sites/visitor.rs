@@ -12,7 +12,7 @@ use mesh_harness::hostile::careless_tls;
 use mesh_harness::probe::PATIENCE;
 use mesh_harness::sso::browser;
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use rustls::{ClientConnection, StreamOwned};
 use serde_json::Value;
 use socket2::{Domain, Socket, Type};

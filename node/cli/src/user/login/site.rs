@@ -15,7 +15,7 @@ use mesh_link::web_client::{WebClient, WebError};
 use mesh_proto::refusal::Reason;
 use mesh_proto::wire::clean_message;
 use mesh_quic::random::Random;
-use rand::Rng as _;
+use rand::RngExt as _;
 use tokio::time::{Instant, timeout};
 use tokio_rustls::rustls::{self, CertificateError};
 

@@ -20,7 +20,7 @@ use russh_sftp::extensions::{
 };
 use russh_sftp::protocol::{
     Attrs, Data, ExtendedReply, File as Entry, FileAttributes, Handle, Name, OpenFlags, Packet,
-    StatusCode, Version,
+    SftpHandle, StatusCode, Version,
 };
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -45,7 +45,7 @@ pub(super) struct VolumeFiles {
     config: VolumeConfig,
     /// Whether a directory is listed again after its end. SFTP has no request for `rewinddir`.
     rewinds: bool,
-    open: BTreeMap<String, (OpenFile, [OwnedSemaphorePermit; 2])>,
+    open: BTreeMap<SftpHandle, (OpenFile, [OwnedSemaphorePermit; 2])>,
     paths: OpenPaths,
     /// The limits of the agent and of the user.
     permits: [Arc<Semaphore>; 2],
@@ -242,13 +242,13 @@ impl VolumeFiles {
             return Err(SftpError::Io);
         };
         self.last_handle = self.last_handle.wrapping_add(1);
-        let handle = format!("{:x}", self.last_handle);
+        let handle = SftpHandle::from(format!("{:x}", self.last_handle));
         self.open.insert(handle.clone(), (open()?, [agent, user]));
         self.paths.add(handle.clone(), path);
         Ok(Packet::Handle(Handle { id, handle }))
     }
 
-    fn file(&self, handle: &str) -> Result<&File, SftpError> {
+    fn file(&self, handle: &SftpHandle) -> Result<&File, SftpError> {
         match self.open.get(handle) {
             Some((OpenFile::Regular(file), _)) => Ok(file),
             _ => Err(SftpError::Io),
@@ -264,7 +264,7 @@ impl VolumeFiles {
         }
     }
 
-    fn read_directory(&mut self, root: &Dir, handle: &str) -> Result<Vec<Entry>, SftpError> {
+    fn read_directory(&mut self, root: &Dir, handle: &SftpHandle) -> Result<Vec<Entry>, SftpError> {
         let Some((OpenFile::Directory(current), _)) = self.open.get_mut(handle) else {
             return Err(SftpError::Io);
         };

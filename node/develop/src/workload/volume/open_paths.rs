@@ -7,6 +7,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use russh_sftp::protocol::SftpHandle;
 use tokio::time::Instant;
 
 /// The longest path that is remembered, in bytes. Renaming can lengthen one without end.
@@ -20,14 +21,14 @@ pub(super) const READ_PAUSE_MAX: Duration = Duration::from_secs(2);
 pub(super) struct OpenPaths(Vec<OpenPath>);
 
 pub(super) struct OpenPath {
-    pub(super) handle: String,
+    pub(super) handle: SftpHandle,
     path: PathBuf,
     /// The time of the last read, unless that has reached the end of the file.
     read_at: Option<Instant>,
 }
 
 impl OpenPaths {
-    pub(super) fn add(&mut self, handle: String, path: &Path) {
+    pub(super) fn add(&mut self, handle: SftpHandle, path: &Path) {
         self.push(OpenPath {
             handle,
             path: path.into(),
@@ -35,14 +36,14 @@ impl OpenPaths {
         });
     }
 
-    pub(super) fn record_read(&mut self, handle: &str, is_at_end: bool) {
-        if let Some(open) = self.0.iter_mut().find(|open| open.handle == handle) {
+    pub(super) fn record_read(&mut self, handle: &SftpHandle, is_at_end: bool) {
+        if let Some(open) = self.0.iter_mut().find(|open| open.handle == *handle) {
             open.read_at = (!is_at_end).then(Instant::now);
         }
     }
 
-    pub(super) fn close(&mut self, handle: &str) {
-        self.0.retain(|open| open.handle != handle);
+    pub(super) fn close(&mut self, handle: &SftpHandle) {
+        self.0.retain(|open| open.handle != *handle);
     }
 
     /// Follows a change by the developer, of which their kernel knows.
@@ -57,8 +58,8 @@ impl OpenPaths {
         }
     }
 
-    pub(super) fn path(&self, handle: &str) -> Option<&Path> {
-        Some(&self.0.iter().find(|open| open.handle == handle)?.path)
+    pub(super) fn path(&self, handle: &SftpHandle) -> Option<&Path> {
+        Some(&self.0.iter().find(|open| open.handle == *handle)?.path)
     }
 
     pub(super) fn last_at(&self, path: &Path) -> Option<&OpenPath> {

@@ -278,7 +278,7 @@ mod tests {
     #[tokio::test]
     async fn only_a_worker_without_open_files_is_released() {
         let worker = echoing_worker();
-        let (id, handle) = (1, || "a".to_owned());
+        let (id, handle) = (1, || "a".into());
         for (packet, is_released) in [
             (
                 Packet::Handle(Handle {

@@ -5,7 +5,7 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, symlink};
 
 use mesh_config::api::sftp::{HANDLES_MAX, RENAME, RawPacket, SftpError, encode};
 use russh_sftp::extensions::{HARDLINK, HardlinkExtension};
-use russh_sftp::protocol::{self as sftp, FileAttributes, OpenFlags, Packet};
+use russh_sftp::protocol::{self as sftp, FileAttributes, OpenFlags, Packet, SftpHandle};
 
 use super::*;
 
@@ -61,7 +61,7 @@ impl Fixture {
         parse(&self.files.respond(&self.root, &parse(&encode(request))))
     }
 
-    fn open(&mut self, path: &str) -> Option<String> {
+    fn open(&mut self, path: &str) -> Option<SftpHandle> {
         let Ok(Packet::Handle(opened)) = self.send(open_request(path, OpenFlags::READ)).decode()
         else {
             return None;

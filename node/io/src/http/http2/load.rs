@@ -50,7 +50,7 @@ impl ConnectionLoad {
     pub(super) fn begin(self: &Arc<Self>, max: usize) -> Option<CountedRequest> {
         let add = |open| (open < max).then_some(open + 1);
         let order = Ordering::Relaxed;
-        self.open.fetch_update(order, order, add).ok()?;
+        self.open.try_update(order, order, add).ok()?;
         Some(CountedRequest {
             load: self.clone(),
             is_blocked: AtomicBool::new(false),

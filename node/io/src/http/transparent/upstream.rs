@@ -253,6 +253,10 @@ impl Http1Sender {
             && (is_repeatable || self.has_login || self.idle.is_safe(Instant::now()))
     }
 
+    #[expect(
+        clippy::result_large_err,
+        reason = "hyper returns the request in its error"
+    )]
     async fn send(
         &mut self,
         request: Request<RelayBody>,

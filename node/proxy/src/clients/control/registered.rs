@@ -17,7 +17,7 @@ use mesh_io::tasks::Tasks;
 use mesh_link::quic::frames::FrameError;
 use mesh_link::quic::{Connection, ReadError, SendStream};
 use mesh_proto::wire::{AgentFrame, Leaving, ProxyFrame, Released};
-use rand::Rng as _;
+use rand::RngExt as _;
 use tokio::time::Instant;
 
 use super::clones::RECHECK_INTERVAL;

@@ -318,7 +318,9 @@ impl Server {
         let is_protected_page = route.visitor.is_some() && PageRequest::of(&request).is_some();
         let fetched = request.method().is_safe().then(|| route.path.as_str());
         let upgrade = hop_by_hop::wanted_upgrade(request.headers(), version);
-        let user_upgrade = Some(hyper::upgrade::on(&mut request)).filter(|_| upgrade.is_some());
+        let user_upgrade = upgrade
+            .is_some()
+            .then_some(hyper::upgrade::on(&mut request));
         let uses_http2 = is_grpc
             || (route.prefers_http2
                 && upgrade.is_none()

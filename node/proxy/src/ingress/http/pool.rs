@@ -145,7 +145,7 @@ impl PoolLimits {
     fn reserve(&self) -> bool {
         let add = |reserved| (reserved < CONNECTIONS_MAX).then_some(reserved + 1);
         let order = Ordering::Relaxed;
-        self.reserved.fetch_update(order, order, add).is_ok()
+        self.reserved.try_update(order, order, add).is_ok()
     }
 }
 

@@ -22,7 +22,7 @@ impl Listing<'_> {
             Some(Selection::Host(host)) => match config.sites.lookup(host) {
                 Some(found) => (
                     found.sites().collect(),
-                    Some(found).filter(|_| !host.contains('*')),
+                    (!host.contains('*')).then_some(found),
                 ),
                 None => return Ok(()),
             },

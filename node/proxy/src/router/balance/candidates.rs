@@ -18,7 +18,7 @@ use mesh_proto::name::{AgentName, AgentRef, NodeName};
 use mesh_proto::pool::sticky_score;
 use mesh_proto::target::{DialTarget, Target};
 use parking_lot::{Mutex, MutexGuard};
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::StdRng;
 use tokio::time::Instant;
 

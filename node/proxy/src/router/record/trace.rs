@@ -8,7 +8,7 @@ use std::fmt;
 use mesh_proto::wire::TraceContext;
 use mesh_quic::random::Random;
 use parking_lot::Mutex;
-use rand::RngCore as _;
+use rand::Rng as _;
 use rand::rngs::StdRng;
 
 /// Generates trace ids.

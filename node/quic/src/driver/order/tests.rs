@@ -1,7 +1,7 @@
 //! Single rules. `tests/simulated/hazards/reordering.rs` tests whole links.
 
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use super::*;
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use mesh_proto::close::ResetCode;
 use quinn::{Dir, VarInt};
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};

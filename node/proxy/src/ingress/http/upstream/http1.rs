@@ -266,6 +266,10 @@ impl Upstream {
     }
 
     /// Sends a request, and keeps the connection for the next one.
+    #[expect(
+        clippy::result_large_err,
+        reason = "hyper returns the request in its error"
+    )]
     async fn send_over(
         &self,
         mut connection: Connection,
