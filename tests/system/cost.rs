@@ -15,8 +15,6 @@
 //! | [`syscalls`] | system calls of the binary, under strace |
 //! | [`traced`] | a program under strace |
 
-#![expect(clippy::print_stdout, reason = "numbers are for people to read")]
-
 mod allocations;
 mod baseline;
 mod idle;

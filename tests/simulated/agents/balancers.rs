@@ -279,10 +279,6 @@ fn sticky_balancer_is_not_flooded() -> Result {
     not(feature = "full-depth"),
     expect(dead_code, reason = "runs at full depth")
 )]
-#[cfg_attr(
-    not(feature = "full-depth"),
-    expect(clippy::print_stdout, reason = "a measurement is read, not checked")
-)]
 fn measure_dials_to_mesh() -> Result {
     let counts = std::env::var("MESH_SIM_MESH").unwrap_or_else(|_| "2".into());
     println!("proxies  agents  directed  round robin alone  4-tuple alone  fair coin");

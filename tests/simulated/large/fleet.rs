@@ -97,7 +97,6 @@ impl LoadedFleet {
     }
 
     /// Prints progress immediately, because a large fleet runs for minutes.
-    #[expect(clippy::print_stdout, reason = "shows the progress of a long test")]
     pub(crate) fn log(&self, world: &World, what: impl std::fmt::Display) {
         println!("{:>9.3?} {what}", world.elapsed());
     }

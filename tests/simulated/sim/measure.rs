@@ -35,7 +35,6 @@ fn wall() -> Instant {
     Instant::now()
 }
 
-#[expect(clippy::print_stdout, reason = "a measurement is read, not checked")]
 fn measure(count: usize) -> Result {
     run_seeded("measure_fleets", *seeds()?.start(), async |world| {
         world

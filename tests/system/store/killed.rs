@@ -192,7 +192,6 @@ fn wait(time: Duration) {
 }
 
 /// The child process: writes until it is killed, and prints the number of each completed change.
-#[expect(clippy::print_stdout, reason = "the parent reads these lines")]
 async fn write_until_killed(path: &Path) -> Result {
     let done: u64 = std::env::var(DONE)?.parse()?;
     let store = RedbStore::open(path, Clock::system()).await?;

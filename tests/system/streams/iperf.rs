@@ -2,8 +2,6 @@
 //!
 //! The tests check bytes and errors. They print the speed (`--nocapture`), but do not check it.
 
-#![expect(clippy::print_stdout, reason = "the speed is for people to read")]
-
 use std::fs;
 
 use anyhow::Context as _;

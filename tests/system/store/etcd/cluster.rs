@@ -17,7 +17,6 @@ use crate::store::support::next;
 const NONE: Revision = Revision::NONE;
 
 /// Increments the value of one key until `stop` is set. Returns each written number with its revision.
-#[expect(clippy::print_stdout, reason = "statistics for --nocapture")]
 async fn count_up(
     store: Arc<dyn Store>,
     done: Arc<AtomicU64>,

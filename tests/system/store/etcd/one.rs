@@ -24,7 +24,6 @@ use crate::store::support::{Answer, event_pairs, next, next_many, pairs};
 
 const NONE: Revision = Revision::NONE;
 
-#[expect(clippy::expect_used, reason = "the tests write what is parsed")]
 async fn open(url: &str) -> Answer<Arc<dyn Store>> {
     let url: StoreUrl = url.parse().expect("a URL");
     node::store::open(&url, Clock::system()).await
