@@ -14,8 +14,8 @@ const RUNNER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tools/runner");
 /// Runs a shell script in the place of the executable of `suite`.
 fn run_suite(suite: &str, script: &str, args: &[&str], deadline_secs: u32) -> Result<Finished> {
     let dir = tempfile::tempdir()?;
-    fs::create_dir(dir.path().join("deps"))?;
-    let executable = dir.path().join(format!("deps/{suite}-0123abcd"));
+    fs::create_dir(dir.path().join("out"))?;
+    let executable = dir.path().join(format!("out/{suite}-0123abcd"));
     fs::write(&executable, format!("#!/bin/sh\n{script}"))?;
     fs::set_permissions(&executable, fs::Permissions::from_mode(0o755))?;
     run(Command::new(RUNNER)

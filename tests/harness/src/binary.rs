@@ -40,11 +40,11 @@ pub fn path() -> Result<PathBuf> {
 }
 
 fn build() -> Result<PathBuf> {
-    // The path of the test is target/<profile>/deps/<test>.
+    // The path of the test is target/<profile>/build/<package>/<hash>/out/<test>.
     let test = std::env::current_exe()?;
     let profile = test
-        .parent()
-        .and_then(Path::parent)
+        .ancestors()
+        .nth(5)
         .context("not in a target directory")?;
     let release = profile.file_name().is_some_and(|name| name == "release");
     let mut command = programs::cargo();

@@ -67,7 +67,7 @@ fn version_follows_the_commit_without_rebuilding_the_library() -> Result {
     )?;
     assert_eq!(shell(&own, RUN)?, format!("1.2.3 ({first:.12})"));
 
-    let built = "stat --format %y node/target/debug/deps/libnode-*.rlib";
+    let built = "stat --format %y node/target/debug/build/node/*/out/libnode-*.rlib";
     let library = shell(&own, built)?;
     let second = shell(&own, COMMIT)?;
     assert_eq!(shell(&own, RUN)?, format!("1.2.3 ({second:.12})"));
