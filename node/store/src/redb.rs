@@ -24,6 +24,7 @@ use super::{
 
 mod data;
 mod file;
+mod lockless;
 mod overlay;
 
 pub use data::RedbLimits;

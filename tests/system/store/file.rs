@@ -215,6 +215,9 @@ async fn a_file_has_one_user() -> Result {
     let error = open(&path).await.expect_err("the file is in use");
     assert_eq!(error, StoreError::InUse { path: path.clone() });
     assert!(error.to_string().contains("use etcd"), "{error}");
+    // Each version takes this lock before it reads or truncates the file.
+    let locked = std::fs::File::open(&path)?.try_lock();
+    ensure!(matches!(locked, Err(std::fs::TryLockError::WouldBlock)));
     store.put("a", "1".into(), NONE, None).await?;
     // An open watch does not keep the file locked.
     let watch = store.watch("", NONE).await?;

@@ -5,10 +5,10 @@ use std::io::{self, Read as _, Seek as _};
 use std::panic::AssertUnwindSafe;
 use std::path::{Path, PathBuf};
 
-use redb::backends::FileBackend;
 use redb::{Builder, Database, DatabaseError, StorageError};
 
 use super::data::{RedbLimits, Tables, convert_error};
+use super::lockless::Lockless;
 use super::overlay::Overlay;
 use crate::StoreError;
 
@@ -48,12 +48,11 @@ impl StoreFile {
         })
     }
 
-    /// Returns the database. If it is closed, as after a failure, locks and checks the file first.
+    /// Returns the database. If it is closed, as after a failure, checks the file first.
     pub(super) fn data(&mut self) -> Result<Tables<'_>, StoreError> {
         let database = match &mut self.database {
             Some(database) => database,
             closed @ None => {
-                lock(&self.path, &self.file)?;
                 inspect(&self.path, &self.file)?;
                 closed.insert(open_database(&self.path, &self.file)?)
             }
@@ -81,6 +80,7 @@ impl StoreFile {
 
     fn open_existing(path: &Path, file: File, limits: RedbLimits) -> Result<Self, StoreError> {
         let mut store = Self::new(path, file, limits);
+        lock(path, &store.file)?;
         store.data()?;
         Ok(store)
     }
@@ -153,7 +153,7 @@ fn open_database(path: &Path, file: &File) -> Result<Database, StoreError> {
     let file = file.try_clone().map_err(|error| unusable(path, &error))?;
     Builder::new()
         .set_cache_size(CACHE_BYTES)
-        .create_with_backend(FileBackend::new(file))
+        .create_with_backend(Lockless::new(file))
         .map_err(|error| convert_open_error(path, error))
 }
 
@@ -202,9 +202,6 @@ fn inspect(path: &Path, file: &File) -> Result<(), StoreError> {
 
 fn convert_open_error(path: &Path, error: DatabaseError) -> StoreError {
     match error {
-        DatabaseError::DatabaseAlreadyOpen => StoreError::InUse {
-            path: path.to_owned(),
-        },
         DatabaseError::UpgradeRequired(version) => {
             StoreError::foreign(path, format!("it has redb format {version}"))
         }
@@ -214,7 +211,8 @@ fn convert_open_error(path: &Path, error: DatabaseError) -> StoreError {
         {
             StoreError::corrupt(path, "it is truncated")
         }
-        error @ (DatabaseError::RepairAborted
+        error @ (DatabaseError::DatabaseAlreadyOpen
+        | DatabaseError::RepairAborted
         | DatabaseError::TransactionInProgress
         | DatabaseError::Storage(_)
         | _) => convert_error(path, &error.into()),
