@@ -27,9 +27,13 @@ const READ_BYTES: usize = 64 << 10;
 
 /// Types of packets.
 const CLOSE: u8 = 4;
+const STATUS: u8 = 101;
 const HANDLE: u8 = 102;
 const READ: u8 = 5;
 const DATA: u8 = 103;
+
+/// The status of [`SftpError::Io`], which SFTP 3 does not define.
+const IO_ERROR_CODE: [u8; 4] = 255_u32.to_be_bytes();
 
 /// The longest target of a link, in bytes. Linux accepts no longer one.
 const TARGET_BYTES_MAX: usize = 4095;
@@ -59,10 +63,9 @@ impl SftpError {
     pub fn response(self, id: u32) -> Bytes {
         match self {
             Self::Status(code) => encode(Packet::error(id, code)),
-            // A session returns EIO for a code that SFTP 3, and therefore russh-sftp, does not define.
             Self::Io => {
                 let mut bytes = BytesMut::from(encode(Packet::error(id, StatusCode::Failure)));
-                bytes[9..13].copy_from_slice(&255_u32.to_be_bytes());
+                bytes[9..13].copy_from_slice(&IO_ERROR_CODE);
                 bytes.freeze()
             }
         }
@@ -139,6 +142,10 @@ impl RawPacket {
     }
 
     pub fn decode(&self) -> Result<Packet, SftpError> {
+        // russh-sftp would turn this code into `Failure`, from which a session derives errors such as `EEXIST`.
+        if self.bytes[4] == STATUS && self.bytes.get(9..13) == Some(&IO_ERROR_CODE) {
+            return Err(SftpError::Io);
+        }
         Packet::try_from(&mut self.bytes.slice(4..)).map_err(|_| SftpError::BAD_MESSAGE)
     }
 }
@@ -254,10 +261,9 @@ mod tests {
             assert!(RawPacket::split_from(&mut buffer).unwrap().is_none());
             buffer.extend([byte]);
         }
-        assert_eq!(
-            RawPacket::split_from(&mut buffer).unwrap().unwrap().bytes,
-            packet[..]
-        );
+        let received = RawPacket::split_from(&mut buffer).unwrap().unwrap();
+        assert_eq!(received.bytes, packet[..]);
+        assert_eq!(received.decode().unwrap_err(), SftpError::Io);
         for length in [4, PACKET_BYTES_MAX as u32 + 1] {
             assert!(RawPacket::split_from(&mut BytesMut::from(&length.to_be_bytes()[..])).is_err());
         }
