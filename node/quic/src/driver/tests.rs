@@ -400,6 +400,22 @@ async fn closed_endpoint_accepts_no_connections() {
         .expect("idle");
 }
 
+/// On a busy host, the proxy forgets the connection at once, and answers a packet in flight with a reset.
+#[tokio::test]
+#[expect(clippy::disallowed_methods, reason = "stalls both endpoints")]
+async fn reset_after_a_close_does_not_replace_its_reason() {
+    let pair = pair().await;
+    let (mut send, _recv) = pair.agent.open_bi().await.expect("open");
+    send.write_all(b"in flight").await.expect("written");
+    pair.proxy_endpoint.close(3u32.into(), b"gone");
+    std::thread::sleep(Duration::from_millis(500));
+    let closed = timeout(PATIENCE, pair.agent.closed()).await.expect("woken");
+    assert!(
+        matches!(closed, ConnectionError::ApplicationClosed(_)),
+        "{closed}"
+    );
+}
+
 #[tokio::test]
 async fn task_ends_with_the_last_handle() {
     let pair = pair().await;

@@ -44,6 +44,10 @@ impl State {
 
     /// Passes one packet to quinn-proto.
     fn handle_packet(&mut self, packet: ConnectionEvent, arrival: Arrival) {
+        // Until the reason for an end is in `ended`, a stateless reset would replace it.
+        if self.proto.is_closed() && self.ended.is_none() {
+            return;
+        }
         self.proto.handle_event(packet);
 
         // The sequencer learns from the numbers which packets are late. There is a number only if the packet was
