@@ -142,7 +142,6 @@ impl NameServer {
     }
 
     async fn respond(&self, message: &[u8], transport: Transport) -> Option<Vec<u8>> {
-        // The crate rejects types of records that it does not know.
         let query = Packet::parse(message)
             .ok()
             .filter(|query| query.opcode() == OPCODE::StandardQuery);
