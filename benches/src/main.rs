@@ -69,7 +69,7 @@ mod scrape;
 mod service;
 mod subjects;
 
-// Only the benchmarks of single functions use it; Cargo.toml says why it is no dev-dependency.
+// Keeps cargo from reporting the dependency as unused. The benchmarks of single functions need it.
 use criterion as _;
 
 use std::path::PathBuf;
