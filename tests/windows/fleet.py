@@ -70,7 +70,7 @@ def start_proxy(name, port, config="", peer=None):
     bundle("proxy", name, WORK, proxy=peer)
     quic = f'[quic]\nlisten = "{PROXY_HOST}:{port}"\n'
     (WORK / f"{name}.toml").write_text(f'join = "{name}.join"\n{config}\n{GRANTS}\n{quic}')
-    proxy = Process(*PUBLIC, *LINUX, "--config", f"{name}.toml")
+    proxy = Process(*PUBLIC, *LINUX, "--config", f"{name}.toml", f"--set=proxy.state_dir={WORK}/{name}.state")
     proxy.wait_for("proxy started")
     return proxy
 

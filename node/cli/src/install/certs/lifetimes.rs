@@ -8,6 +8,7 @@ use clap::Args;
 use clap::builder::RangedI64ValueParser;
 use mesh_config::Lifetimes;
 use mesh_config::setup_layout::may_exist;
+use mesh_os::fs::USES_ACCESS_LISTS;
 
 use super::{authority_dir, serve};
 use crate::terminal::error::{CliError, failed, usage};
@@ -80,8 +81,12 @@ pub(super) fn init(dir: &Path) -> Result<String, CliError> {
 }
 
 fn write(path: &Path, lifetimes: Lifetimes) -> std::io::Result<()> {
-    // Root writes it, and the signer's account reads it.
-    let access = FileAccess::Mode(0o644);
+    // Root writes it, and the signer's account reads it. Without modes, it gets the access of the CA's key.
+    let access = if USES_ACCESS_LISTS {
+        FileAccess::Private
+    } else {
+        FileAccess::Mode(0o644)
+    };
     atomic::write(
         path,
         lifetimes.to_text().as_bytes(),
