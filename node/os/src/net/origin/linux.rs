@@ -302,6 +302,10 @@ impl UnixClient {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
+    use tokio::time::{sleep, timeout};
+
     use super::super::{self as origin, TcpClient};
     use super::*;
 
@@ -320,8 +324,14 @@ mod tests {
         assert_eq!(client.dialer(), Dialer::Node);
 
         drop((stream, mark));
-        assert_eq!(client.owner(), Owner::Other);
-        assert_eq!(client.dialer(), Dialer::Unknown);
+        // A child process of another test keeps both sockets open until its `exec`.
+        let closed = async {
+            while (client.owner(), client.dialer()) != (Owner::Other, Dialer::Unknown) {
+                sleep(Duration::from_millis(10)).await;
+            }
+        };
+        let waited = timeout(Duration::from_secs(10), closed).await;
+        waited.expect("the closed client is still known");
     }
 
     #[tokio::test]
