@@ -10,7 +10,7 @@ use mesh_harness::ports::free_port;
 use mesh_harness::programs::{Daemon, command, run};
 use tempfile::TempDir;
 
-use super::support::{Websites, site};
+use super::support::{TLS, Websites, ingress, site};
 use crate::streams::nginx::Nginx;
 
 /// Publishes `/app` of a target as `/outer`.
@@ -43,6 +43,65 @@ fn absolute_redirects_stay_on_the_site() -> Result {
                 .expect(200);
             assert_eq!(reply.transfer["url_effective"], format!("{base}/sub/"));
             assert_eq!(reply.body, format!("prefix={prefix}"));
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn the_address_of_the_target_is_mapped_as_nginx_does() -> Result {
+    let target = Nginx::start(
+        "",
+        "",
+        "add_header Refresh '5; url=$http_x_url'; return 302 $http_x_url;",
+    )?;
+    let address = target.addr;
+    let control = Nginx::start(
+        "",
+        "",
+        &format!("location /outer/ {{ proxy_pass http://{address}/app/; }}"),
+    )?;
+    let service = site(
+        "service",
+        address,
+        &format!("{MAPPED}\ntarget_host = '{address}'"),
+    )
+    .replace(&format!("target = '{address}'"), "target = 'service:web'");
+    let mut mesh = Websites::new()?;
+    mesh.start_proxy(&(ingress(mesh.secure, TLS) + &site("address", address, MAPPED) + &service))?;
+    mesh.start_agent(
+        "a1",
+        &format!("[[service]]\nname = 'web'\naddress = '{address}'\n"),
+    )?;
+
+    let nginx = format!("http://{}", control.addr);
+    let by_address = mesh.https("address", "");
+    let by_service = mesh.https("service", "");
+    let redirect = |origin: &str, url: &str| {
+        let reply = mesh.curl(
+            &format!("{origin}/outer/"),
+            &["-H", &format!("X-Url: {url}")],
+        )?;
+        // nginx leaves the origin out of `Refresh`.
+        anyhow::Ok(["location", "refresh"].map(|name| reply.header(name).replace(origin, "")))
+    };
+    for origin in [&nginx, &by_address, &by_service] {
+        assert_eq!(
+            redirect(origin, &format!("http://{address}/app/a?b"))?,
+            ["/outer/a?b", "5; url=/outer/a?b"],
+            "{origin}"
+        );
+    }
+    for url in [
+        format!("http://{address}/other"),
+        format!("http://localhost:{}/app/a", address.port()),
+        "http://127.0.0.1:1/app/a".to_owned(),
+    ] {
+        for origin in [&nginx, &by_address] {
+            assert_eq!(
+                redirect(origin, &url)?,
+                [url.clone(), format!("5; url={url}")]
+            );
         }
     }
     Ok(())

@@ -1,7 +1,7 @@
 //! Gives a target its own host in `Host`, `Origin` and `Referer`, and finds that host in the URLs of its responses.
 //! Sites and shares both use it. Only a field that changes costs an allocation.
 
-use http::header::{Entry, HOST, HeaderMap, HeaderName, HeaderValue, ORIGIN, REFERER};
+use http::header::{Entry, HOST, HeaderMap, HeaderName, HeaderValue, ORIGIN, REFERER, REFRESH};
 
 /// The parts of an HTTP URL, as they were written.
 #[derive(Debug, Clone, Copy)]
@@ -132,6 +132,31 @@ pub fn referer(
     });
 }
 
+/// Replaces the URL in `Refresh` if `map` returns a new one. The delay and the quotes remain.
+pub fn refresh(headers: &mut HeaderMap, map: &dyn Fn(&str) -> Option<String>) {
+    field(headers, REFRESH, &|value| {
+        let (before, url, after) = split_refresh(value)?;
+        Some([before, &map(url)?, after].concat())
+    });
+}
+
+/// Splits a value such as `5; url='/next'` around its URL. Browsers also accept a comma or a space after the delay, and
+/// need neither `url=` nor the quotes.
+fn split_refresh(value: &str) -> Option<(&str, &str, &str)> {
+    let (_delay, rest) = value.split_once([';', ',', ' ', '\t'])?;
+    let rest = rest.trim_start_matches([';', ',', ' ', '\t']);
+    let rest = match rest.split_once('=') {
+        Some((name, url)) if name.trim_end().eq_ignore_ascii_case("url") => url.trim_start(),
+        Some(_) | None => rest,
+    };
+    let (rest, url_bytes) = match rest.split_at_checked(1) {
+        Some((quote @ ("'" | "\""), quoted)) => (quoted, quoted.find(quote)),
+        Some(_) | None => (rest, None),
+    };
+    let (url, after) = rest.split_at(url_bytes.unwrap_or(rest.len()));
+    Some((value.strip_suffix(rest)?, url, after))
+}
+
 /// Replaces the values of a field for which `map` returns a new one.
 pub fn field(headers: &mut HeaderMap, name: HeaderName, map: &dyn Fn(&str) -> Option<String>) {
     // `entry` would make room for a missing field.
@@ -147,6 +172,7 @@ pub fn field(headers: &mut HeaderMap, name: HeaderName, map: &dyn Fn(&str) -> Op
     }
 }
 
+/// Splits `host:port`. An IPv6 address keeps its brackets.
 fn split_port(authority: &str) -> (&str, Option<u16>) {
     authority
         .rsplit_once(':')
@@ -183,6 +209,23 @@ mod tests {
                 expected,
                 "{host} {url}"
             );
+        }
+    }
+
+    #[test]
+    fn only_the_url_of_a_refresh_is_replaced() {
+        for (value, expected) in [
+            ("5; url=/a?b=c;d", "5; url=</a?b=c;d>"),
+            ("0;URL = '/a' ", "0;URL = '</a>' "),
+            ("0.5 , \"/it's\"", "0.5 , \"</it's>\""),
+            ("1 /a?url=b", "1 </a?url=b>"),
+            ("1; url='/ü", "1; url='</ü>"),
+            ("30", "30"),
+        ] {
+            let mut headers = HeaderMap::new();
+            headers.insert(REFRESH, HeaderValue::from_bytes(value.as_bytes()).unwrap());
+            refresh(&mut headers, &|url| Some(format!("<{url}>")));
+            assert_eq!(headers[REFRESH], expected);
         }
     }
 

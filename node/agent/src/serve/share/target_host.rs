@@ -8,7 +8,7 @@
 //! |---|---|---|
 //! | `Host` | `shop.test` | `app` |
 //! | `Origin`, `Referer` | `https://shop.test` | `http://app` |
-//! | `Location`, `Content-Location` of a response | `http://app/a` | `https://shop.test/a` |
+//! | `Location`, `Content-Location`, `Refresh` of a response | `http://app/a` | `https://shop.test/a` |
 //!
 //! The option also removes `Forwarded` and the `X-Forwarded-*` fields that reveal the public URL. Rails rejects an
 //! unknown name in `X-Forwarded-Host` too, and frameworks compare `Origin` with a URL that they build from those
@@ -197,6 +197,7 @@ impl<'a> HostMapping<'a> {
         for name in [LOCATION, CONTENT_LOCATION] {
             rewrite::field(headers, name, &|url| self.public_url(url));
         }
+        rewrite::refresh(headers, &|url| self.public_url(url));
     }
 
     fn public(&self) -> WebOrigin<'_> {
@@ -256,7 +257,7 @@ fuzz_target!(
 
 #[cfg(test)]
 mod tests {
-    use http::header::{ORIGIN, REFERER};
+    use http::header::{ORIGIN, REFERER, REFRESH};
 
     use super::*;
 
@@ -340,7 +341,15 @@ mod tests {
         ] {
             let (host, mut headers) = (server(host), HeaderMap::new());
             headers.insert(LOCATION, HeaderValue::from_bytes(url.as_bytes()).unwrap());
+            headers.insert(
+                REFRESH,
+                format!("0; url={url}").into_bytes().try_into().unwrap(),
+            );
             HostMapping::new(&request, &host).to_client(&mut headers);
+            assert_eq!(
+                headers[REFRESH],
+                format!("0; url={}", expected.unwrap_or(url))
+            );
             assert_eq!(
                 headers[LOCATION].as_bytes(),
                 expected.unwrap_or(url).as_bytes()

@@ -5,6 +5,7 @@ use http::header::{CONTENT_LOCATION, HeaderMap, HeaderValue, LOCATION, SET_COOKI
 use http::uri::Authority;
 use mesh_io::http::request_target;
 use mesh_io::http::rewrite::{self, ListeningPort, UrlParts, WebOrigin};
+use mesh_proto::target::Target;
 use percent_encoding::percent_decode_str;
 
 use super::forwarded::Client;
@@ -63,8 +64,8 @@ pub(super) struct UrlMapping {
     path: String,
     target_path: String,
     target_host: Option<HeaderValue>,
-    /// The scheme of a site's target, and its port if the proxy knows it.
-    listener: Option<(Scheme, Option<u16>)>,
+    /// The target of a site, and its scheme.
+    listener: Option<(Scheme, Target)>,
 }
 
 impl UrlMapping {
@@ -81,10 +82,10 @@ impl UrlMapping {
         }
     }
 
-    /// Also maps the URLs that a target builds from the site's name and its own scheme and port.
-    pub(super) fn with_listener(self, scheme: Scheme, port: Option<u16>) -> Self {
+    /// Also maps the URLs that a target builds from its own address, or from the site's name and its own scheme and port.
+    pub(super) fn with_listener(self, scheme: Scheme, target: Target) -> Self {
         Self {
-            listener: Some((scheme, port)),
+            listener: Some((scheme, target)),
             ..self
         }
     }
@@ -135,6 +136,7 @@ impl UrlMapping {
         rewrite::field(headers, CONTENT_LOCATION, &|url| {
             self.location(url, client, None)
         });
+        rewrite::refresh(headers, &|url| self.location(url, client, None));
         if self.path != self.target_path {
             rewrite::field(headers, SET_COOKIE, &|cookie| self.cookie(cookie));
         }
@@ -142,7 +144,8 @@ impl UrlMapping {
 
     /// Whether a URL has the client's host name, but the scheme of the target, and its port or the client's.
     fn is_of_listener(&self, scheme: &str, authority: &str, client: &Client) -> Option<bool> {
-        let (own_scheme, own_port) = self.listener?;
+        let (own_scheme, target) = self.listener.as_ref()?;
+        let own_scheme = *own_scheme;
         let (url, requested) = (
             Authority::try_from(authority).ok()?,
             Authority::try_from(client.host()?).ok()?,
@@ -152,10 +155,32 @@ impl UrlMapping {
         Some(
             scheme.eq_ignore_ascii_case(own_scheme.as_str())
                 && url.host().eq_ignore_ascii_case(requested.host())
-                && (own_port.is_none_or(|own| own == port)
+                && (target.port().is_none_or(|own| own == port)
                     || url.port_u16() == requested.port_u16())
                 && !enforces_tls,
         )
+    }
+
+    /// Whether a URL has the host and port of the site's `target`. The scheme may differ, because applications take it
+    /// from `X-Forwarded-Proto`.
+    ///
+    /// Only the agent knows the address of a service. Other names of the same address do not count either: a login
+    /// service can send its visitors to a program on their own `localhost`.
+    fn is_of_address(&self, url: UrlParts<'_>, client: &Client) -> Option<bool> {
+        let (own_scheme, target) = self.listener.as_ref()?;
+        let scheme = match url.scheme {
+            "" => *own_scheme,
+            scheme if scheme.eq_ignore_ascii_case("https") => Scheme::Https,
+            _ => Scheme::Http,
+        };
+        let named = Authority::try_from(url.authority).ok()?;
+        let requested = Authority::try_from(client.host()?).ok()?;
+        // A target can have the name of its site. Its redirect to HTTPS must then remain one.
+        if named.host().eq_ignore_ascii_case(requested.host()) {
+            return Some(false);
+        }
+        let named = Target::default_port(url.authority, scheme.default_port()).ok()?;
+        Some(target.port().is_some() && named == *target)
     }
 
     fn location(&self, url: &str, client: &Client, fetched: Option<&str>) -> Option<String> {
@@ -170,9 +195,13 @@ impl UrlMapping {
         let is_of_listener = fetched != Some(parts.rest)
             && self.is_of_listener(parts.scheme, parts.authority, client) == Some(true);
         let path = public_path(parts.rest);
+        // Outside of `target_path`, the site has no URL for a page of the target.
+        let is_of_address = path.is_some() && self.is_of_address(parts, client) == Some(true);
         let path = path.as_deref().unwrap_or(parts.rest);
-        let target = self.target_origin(self.listener?.0);
-        if is_of_listener || target.is_some_and(|it| it.is_target_of(parts, ListeningPort::Unknown))
+        let target = self.target_origin(self.listener.as_ref()?.0);
+        if is_of_listener
+            || is_of_address
+            || target.is_some_and(|it| it.is_target_of(parts, ListeningPort::Unknown))
         {
             return Some(public.url(path));
         }
@@ -223,6 +252,7 @@ fuzz_target!(
     [
         "/app//a;b/%2e%2e/%252e\\c",
         "http://target.test:80/app/a?b",
+        "0; url='//192.0.2.1/app'",
         "a=b; Path=/app/c; Secure"
     ],
     |text: &str| {
@@ -232,8 +262,9 @@ fuzz_target!(
 
         let [host, target] = ["site.test", "target.test"].map(HeaderValue::from_static);
         let client = Client::new(None, Scheme::Https, Some(host));
+        let address = Target::Address(([192, 0, 2, 1], 80).into());
         let mapping =
-            UrlMapping::new("/", Some("/app"), Some(target)).with_listener(Scheme::Http, Some(80));
+            UrlMapping::new("/", Some("/app"), Some(target)).with_listener(Scheme::Http, address);
         assert!(
             mapping
                 .to_target(text)
@@ -243,6 +274,12 @@ fuzz_target!(
         if let Some(url) = mapping.location(text, &client, None) {
             assert!(text.starts_with("//") || !url.starts_with("//"));
         }
+        if let Ok(value) = HeaderValue::from_bytes(text.as_bytes()) {
+            let mut headers = HeaderMap::new();
+            headers.insert(http::header::REFRESH, value.clone());
+            rewrite::refresh(&mut headers, &|url| Some(url.to_owned()));
+            assert_eq!(headers[http::header::REFRESH], value);
+        }
         if let Some(cookie) = mapping.cookie(text) {
             assert_eq!(cookie.split(';').next(), text.split(';').next());
         }
@@ -251,7 +288,7 @@ fuzz_target!(
 
 #[cfg(test)]
 mod tests {
-    use http::header::{HeaderName, REFERER};
+    use http::header::{HeaderName, REFERER, REFRESH};
 
     use super::*;
 
@@ -259,7 +296,7 @@ mod tests {
         let mut headers = HeaderMap::from_iter([(name.clone(), value.parse().unwrap())]);
         let client = Client::new(None, Scheme::Https, "shop".parse().ok());
         UrlMapping::new(path, Some(target_path), "inner".parse().ok())
-            .with_listener(Scheme::Http, Some(8080))
+            .with_listener(Scheme::Http, "10.0.0.5:8080".parse().unwrap())
             .to_user(&mut headers, &client, None);
         headers[name].clone()
     }
@@ -403,7 +440,9 @@ mod tests {
                 host.parse().ok(),
             );
             let mut headers = HeaderMap::from_iter([(LOCATION, url.parse().unwrap())]);
-            let mapping = UrlMapping::new("/", None, None).with_listener(scheme, port);
+            let target = port.map_or("service:web".to_owned(), |port| format!("10.0.0.5:{port}"));
+            let mapping =
+                UrlMapping::new("/", None, None).with_listener(scheme, target.parse().unwrap());
             mapping.to_user(&mut headers, &client, Some("/a"));
             let expected = if is_mapped {
                 format!("{origin}/b")
@@ -412,6 +451,55 @@ mod tests {
             };
             assert_eq!(headers[LOCATION], expected, "{origin} {url}");
         }
+    }
+
+    #[test]
+    fn redirects_to_the_address_of_the_target_are_mapped_back() {
+        use Scheme::{Http, Https};
+        for (scheme, target, origin, is_mapped) in [
+            (Http, "10.0.0.5:8080", "http://10.0.0.5:8080", true),
+            (Http, "10.0.0.5:8080", "https://10.0.0.5:8080", true),
+            (Http, "10.0.0.5:80", "http://10.0.0.5", true),
+            (Http, "[::1]:80", "http://[0::1]", true),
+            (Https, "nas.lan:443", "HTTPS://NAS.lan", true),
+            (Https, "nas.lan:443", "https://nas.lan:443", true),
+            (Https, "nas.lan:443", "//nas.lan", true),
+            (Https, "nas.lan:443", "http://nas.lan", false),
+            (Http, "nas.lan:80", "https://nas.lan", false),
+            (Http, "nas.lan:80", "http://nas.lan:8080", false),
+            (Http, "nas.lan:80", "http://nas.lan.example", false),
+            (Http, "nas.lan:80", "http://nas.lan:80@other", false),
+            (Http, "127.0.0.1:8080", "http://localhost:8080", false),
+            (Http, "service:web", "http://127.0.0.1:8080", false),
+            (Http, "service:web", "http://service:web", false),
+        ] {
+            let url = format!("{origin}/v1/a?b");
+            let mut headers = HeaderMap::new();
+            headers.insert(LOCATION, url.parse().unwrap());
+            headers.insert(REFRESH, format!("3; url={url}").parse().unwrap());
+            let client = Client::new(None, Https, "shop".parse().ok());
+            UrlMapping::new("/app", Some("/v1"), None)
+                .with_listener(scheme, target.parse().unwrap())
+                .to_user(&mut headers, &client, None);
+            let expected = if is_mapped {
+                "https://shop/app/a?b"
+            } else {
+                &url
+            };
+            assert_eq!(headers[LOCATION], expected, "{target}");
+            assert_eq!(headers[REFRESH], format!("3; url={expected}"), "{target}");
+        }
+    }
+
+    #[test]
+    fn a_target_with_the_name_of_its_site_can_enforce_https() {
+        let mut headers = HeaderMap::new();
+        headers.insert(LOCATION, "https://shop/b".parse().unwrap());
+        let client = Client::new(None, Scheme::Http, "shop".parse().ok());
+        UrlMapping::new("/", None, None)
+            .with_listener(Scheme::Https, "shop:443".parse().unwrap())
+            .to_user(&mut headers, &client, None);
+        assert_eq!(headers[LOCATION], "https://shop/b");
     }
 
     #[test]

@@ -100,7 +100,7 @@ impl Lookup<'_> {
             SiteScheme::Passthrough if is_http_target => Scheme::Http,
             SiteScheme::Passthrough => return Err(ErrorResponse::misdirected(name)),
         };
-        let mapping = mapping_of(site).with_listener(scheme, backend.target.port());
+        let mapping = mapping_of(site).with_listener(scheme, backend.target.clone());
         self.check_path(path, site, &mapping, found.sites())?;
         let path = mapping
             .to_target(requested(request))
