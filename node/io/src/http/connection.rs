@@ -184,7 +184,7 @@ impl UserIo {
             }
             return Poll::Ready(Ok(()));
         }
-        self.state.half_closed.cancel();
+        self.state.set_half_closed();
         while !self.state.request_ended.load(Ordering::Acquire) {
             let is_read = !self.state.is_body_unread.load(Ordering::Acquire);
             let what = Awaited::BodyEnd { is_read };

@@ -30,10 +30,22 @@ use self::versions::VersionMetrics;
 use super::disconnect::DisconnectReason;
 
 /// The status codes with their own label values. Others are counted by class.
-const CODES: [&str; 21] = [
+const CODES: [&str; 22] = [
     "1xx", "200", "201", "204", "206", "2xx", "301", "302", "304", "3xx", "400", "401", "403",
-    "404", "4xx", "500", "502", "503", "504", "5xx", "ok",
+    "404", "4xx", "500", "502", "503", "504", "5xx", "ok", ABANDONED,
 ];
+
+/// The `code` of [`RequestEnd::Abandoned`].
+const ABANDONED: &str = "abandoned";
+
+/// How the wait of a client for its response has ended.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum RequestEnd {
+    /// With the head of a response that has this status.
+    Status(u16),
+    /// The client has left before that.
+    Abandoned,
+}
 
 /// The maximum number of missing agents with a series.
 const MISSING_NAMED_MAX: usize = 100;
@@ -278,7 +290,10 @@ impl ProxyMetrics {
     }
 
     /// Counts an HTTP request of an ingress of this kind.
-    pub(crate) fn http_request(&self, kind: &str, status: u16) {
+    pub(crate) fn http_request(&self, kind: &str, end: RequestEnd) {
+        let RequestEnd::Status(status) = end else {
+            return self.requests.with_label_values(&[kind, ABANDONED]).inc();
+        };
         let own = http::StatusCode::from_u16(status).ok();
         let own = own.as_ref().map(http::StatusCode::as_str);
         let class =

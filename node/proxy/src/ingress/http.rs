@@ -90,6 +90,7 @@ use super::tls::{ClientTls, has_client_left};
 use super::visitors::Place;
 use super::{ConnectionPermit, Ingress, IngressError, ServeConnection, shards};
 use crate::access_log::logins::LoginLog;
+use crate::context::metrics::RequestEnd;
 
 const LOG_TARGET: &str = "node::proxy::ingress::http";
 
@@ -244,10 +245,9 @@ impl Server {
             && error.is_parse()
         {
             // hyper has sent the response itself.
-            self.ingress.context.env.metrics.http_request(
-                self.kind,
-                if error.is_parse_too_large() { 431 } else { 400 },
-            );
+            let status = if error.is_parse_too_large() { 431 } else { 400 };
+            let metrics = &self.ingress.context.env.metrics;
+            metrics.http_request(self.kind, RequestEnd::Status(status));
         }
         tracing::debug!(target: LOG_TARGET, listen = %self.ingress.address, peer = ?user.peer, %error, "a connection of a user failed");
     }

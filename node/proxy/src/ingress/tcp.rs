@@ -14,6 +14,7 @@ use tokio::time::Instant;
 use super::revocation::{AdmittedClient, CurrentStream};
 use super::tls::{ClientTls, has_client_left};
 use super::{ConnectionPermit, Ingress, IngressError, ServeConnection, proxy_protocol};
+use crate::context::metrics::RequestEnd;
 use crate::context::metrics::outcomes::Outcome;
 
 const LOG_TARGET: &str = "node::proxy::ingress::tcp";
@@ -171,7 +172,7 @@ pub(super) async fn forward_to(
         if let Some(site) = site {
             let status = refused.map_or(200, Reason::http_status);
             let outcome = Outcome::of(status, refused, true, is_anonymous);
-            metrics.site_request(site, status, outcome, started.elapsed());
+            metrics.site_request(site, RequestEnd::Status(status), outcome, started.elapsed());
         } else {
             ingress.record_outcome(refused, is_anonymous, started.elapsed());
         }

@@ -1,8 +1,9 @@
 //! What the socket of a user, its requests and their bodies know of each other.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 /// The progress of requests and responses on a connection. For HTTP/2 only the number of requests
@@ -27,6 +28,7 @@ pub struct ConnectionState {
     upgraded: AtomicBool,
     /// Cancelled when an HTTP/1 client closes its sending side during a request.
     pub(in crate::http) half_closed: CancellationToken,
+    half_closed_at: OnceLock<Instant>,
     abandoned: AtomicBool,
     /// The socket was dropped.
     pub(super) closed: AtomicBool,
@@ -48,6 +50,7 @@ impl ConnectionState {
             unflushed: AtomicBool::new(false),
             upgraded: AtomicBool::new(false),
             half_closed: CancellationToken::new(),
+            half_closed_at: OnceLock::new(),
             abandoned: AtomicBool::new(false),
             closed: AtomicBool::new(false),
             read_bytes: AtomicU64::new(0),
@@ -104,6 +107,16 @@ impl ConnectionState {
     /// The connection now carries raw bytes instead of HTTP.
     pub(crate) fn upgraded(&self) {
         self.upgraded.store(true, Ordering::Release);
+    }
+
+    pub(super) fn set_half_closed(&self) {
+        self.half_closed_at.get_or_init(Instant::now);
+        self.half_closed.cancel();
+    }
+
+    /// When an HTTP/1 client has closed its sending side during a request. It may have left, or may still read.
+    pub fn half_closed_at(&self) -> Option<Instant> {
+        self.half_closed_at.get().copied()
     }
 
     pub(in crate::http) fn set_abandoned(&self) {

@@ -14,9 +14,9 @@ use prometheus::{
 };
 
 use super::outcomes::{Outcome, OutcomeCounters};
-use super::{ProxyMetrics, catalog};
+use super::{ABANDONED, ProxyMetrics, RequestEnd, catalog};
 
-const CLASSES: [&str; 4] = ["2xx", "3xx", "4xx", "5xx"];
+const CLASSES: [&str; 5] = ["2xx", "3xx", "4xx", "5xx", ABANDONED];
 
 /// The maximum number of sites with a histogram, which has 17 series. They are the first by name, so that proxies with
 /// the same sites select the same ones.
@@ -91,7 +91,7 @@ impl SiteMetrics {
         self.by_site.replace(new);
     }
 
-    fn record(&self, label: &str, status: u16, outcome: Option<Outcome>, duration: Duration) {
+    fn record(&self, label: &str, end: RequestEnd, outcome: Option<Outcome>, duration: Duration) {
         let by_site = self.by_site.now();
         let Some(series) = by_site.get(label) else {
             return;
@@ -100,7 +100,11 @@ impl SiteMetrics {
             series.outcomes.record(outcome, duration);
         }
         if let Some(http) = &series.http {
-            http.requests[usize::from((status / 100).clamp(2, 5) - 2)].inc();
+            let class = match end {
+                RequestEnd::Status(status) => usize::from((status / 100).clamp(2, 5) - 2),
+                RequestEnd::Abandoned => CLASSES.len() - 1,
+            };
+            http.requests[class].inc();
             http.seconds.inc_by(duration.as_secs_f64());
             if let Some(durations) = &http.durations {
                 durations.observe(duration.as_secs_f64());
@@ -128,15 +132,15 @@ impl ProxyMetrics {
             .set_sites(sites.map(|site| (site.label.as_str(), site.scheme)));
     }
 
-    /// Counts a request of a site, or a connection of a passthrough site, that was answered after `duration`.
+    /// Counts a request of a site, or a connection of a passthrough site, whose client has waited for `duration`.
     pub(crate) fn site_request(
         &self,
         label: &str,
-        status: u16,
+        end: RequestEnd,
         outcome: Option<Outcome>,
         duration: Duration,
     ) {
-        self.sites.record(label, status, outcome, duration);
+        self.sites.record(label, end, outcome, duration);
     }
 
     /// Returns the counters of a configured site.
@@ -176,14 +180,19 @@ mod tests {
         };
         let lines = |part: &str| metrics::encode(&registry).unwrap().matches(part).count();
         set(&labels[1..]);
-        assert_eq!((lines("s0100/"), lines("s0101/")), (5 + 17, 5));
+        assert_eq!((lines("s0100/"), lines("s0101/")), (6 + 17, 6));
         set(&labels);
-        assert_eq!(lines("site=\""), 4096 * 5 + 100 * 17);
+        assert_eq!(lines("site=\""), 4096 * 6 + 100 * 17);
 
-        sites.record("s4095/", 200, None, Duration::from_millis(1500));
+        sites.record(
+            "s4095/",
+            RequestEnd::Status(200),
+            None,
+            Duration::from_millis(1500),
+        );
         assert_eq!(lines("seconds_total{site=\"s4095/\"} 1.5\n"), 1);
         set(&labels[..1]);
-        sites.record("s4095/", 200, None, Duration::ZERO);
-        assert_eq!(lines("site=\""), 5 + 17);
+        sites.record("s4095/", RequestEnd::Abandoned, None, Duration::ZERO);
+        assert_eq!(lines("site=\""), 6 + 17);
     }
 }

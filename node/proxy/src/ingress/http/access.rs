@@ -30,24 +30,32 @@ use super::revocation::RequestAdmission;
 use super::timing::RequestTimer;
 use crate::access_log::logins::{RefusedLogin, Secret};
 use crate::access_log::{FullName, OpenLine, OpenLines};
-use crate::context::metrics::ProxyMetrics;
 use crate::context::metrics::outcomes::Outcome;
 use crate::context::metrics::request_times::RequestTimes;
+use crate::context::metrics::{ProxyMetrics, RequestEnd};
 use crate::ingress::Ingress;
 use crate::router::LoadGuard;
 use crate::router::stream::open::client_name;
 
-/// A request without a response is a failure of its site if its client gives up after this time.
-const ABANDONED_AFTER: Duration = Duration::from_secs(10);
+/// An abandoned request is a failure of its site if its client has waited so long for the target. This is below the
+/// usual timeouts of API clients, and above the time in which a page cancels a request that it no longer needs.
+const PATIENCE_MIN: Duration = Duration::from_secs(2);
 
-/// It is one in any case after this time, because the end of an HTTP/1 client looks like a half-close.
+/// A request without a body is a failure after this time, even if its client still waits. One with a body may itself
+/// be slow.
 const UNANSWERED_AFTER: Duration = Duration::from_secs(60);
+
+/// An HTTP/1 client that has only finished sending closes its side within this time after its request. One that closes
+/// it later has given up.
+const HALF_CLOSE_DELAY_MAX: Duration = Duration::from_millis(100);
 
 /// The log entry of a request. It is written when the last reference is dropped, and therefore
 /// exactly once. The bodies of request and response hold a reference, and so does an upgraded connection.
 #[derive(Debug)]
 pub(super) struct AccessLogEntry {
     pub(super) ingress: Arc<Ingress>,
+    /// The kind of the ingress, as a label of metrics.
+    kind: &'static str,
     connection: Arc<ConnectionState>,
     started: Instant,
     pub(super) trace: TraceContext,
@@ -84,8 +92,11 @@ pub(super) struct AccessLogEntry {
     received_bytes: AtomicU64,
     complete: AtomicBool,
     is_open_ended: AtomicBool,
-    /// Whether a missing response would still be a failure of the site. A request with a body may itself be slow.
-    may_hang: AtomicBool,
+    is_bodyless: bool,
+    /// Whether it has counted as a failure of its site because of [`UNANSWERED_AFTER`].
+    is_overdue: AtomicBool,
+    /// Whether the metrics have the request. They get it once: with its response, or when its client gives up.
+    is_counted: AtomicBool,
     cut: OnceLock<&'static str>,
     open_lines: OpenLines,
     abort: Option<AbortHandle>,
@@ -95,6 +106,7 @@ impl AccessLogEntry {
     /// Begins the entry of a request. `bodyless` is true for a request without a body.
     pub(super) fn begin(
         ingress: Arc<Ingress>,
+        kind: &'static str,
         user: &UserConnection,
         method: Method,
         path: &str,
@@ -107,6 +119,7 @@ impl AccessLogEntry {
         let started = Instant::now();
         Self {
             ingress,
+            kind,
             connection,
             started,
             trace,
@@ -133,7 +146,9 @@ impl AccessLogEntry {
             received_bytes: AtomicU64::new(0),
             complete: AtomicBool::new(false),
             is_open_ended: AtomicBool::new(false),
-            may_hang: AtomicBool::new(bodyless),
+            is_bodyless: bodyless,
+            is_overdue: AtomicBool::new(false),
+            is_counted: AtomicBool::new(false),
             cut: OnceLock::new(),
             open_lines: OpenLines::default(),
             abort: executor::abort_handle(),
@@ -247,7 +262,8 @@ impl AccessLogEntry {
     }
 
     /// Records the status of the response, and updates the metrics.
-    pub(super) fn answered(&self, kind: &str, status: u16, reason: Option<Reason>) {
+    pub(super) fn answered(&self, status: u16, reason: Option<Reason>) {
+        self.check_for_departure();
         self.status.store(status, Ordering::Relaxed);
         if let Some(reason) = reason {
             let _ = self.reason.set(reason);
@@ -255,20 +271,56 @@ impl AccessLogEntry {
                 .traffic
                 .failed(self.ingress.name, self.site());
         }
-        self.metrics().http_request(kind, status);
         self.stop_timer(reason.is_none());
-        let duration = self.started.elapsed();
-        if let Some(site) = self.site.get() {
-            let is_dialled = self.destination.lock().is_some();
-            // The grants of the ingress also apply to a person with a ticket.
-            let is_anonymous = matches!(self.principal(), Some(Principal::Ingress(_)))
-                || self.login_end().is_some();
-            let outcome = Outcome::of(status, reason, is_dialled, is_anonymous);
-            self.metrics().site_request(site, status, outcome, duration);
+        let is_dialled = self.destination.lock().is_some();
+        // The grants of the ingress also apply to a person with a ticket.
+        let is_anonymous =
+            matches!(self.principal(), Some(Principal::Ingress(_))) || self.login_end().is_some();
+        let outcome = Outcome::of(status, reason, is_dialled, is_anonymous);
+        self.count(RequestEnd::Status(status), outcome, self.started.elapsed());
+    }
+
+    /// For a request that its client repeats at once in another way.
+    pub(super) fn exclude_from_metrics(&self) {
+        self.is_counted.store(true, Ordering::Relaxed);
+    }
+
+    /// Updates the metrics. Only the first call has an effect.
+    fn count(&self, end: RequestEnd, outcome: Option<Outcome>, duration: Duration) {
+        if self.is_counted.swap(true, Ordering::Relaxed) {
+            return;
         }
-        self.metrics()
-            .request_duration
-            .observe(duration.as_secs_f64());
+        let metrics = self.metrics();
+        metrics.http_request(self.kind, end);
+        if let Some(site) = self.site.get() {
+            metrics.site_request(site, end, outcome, duration);
+        }
+        metrics.request_duration.observe(duration.as_secs_f64());
+    }
+
+    /// How long the request had made no progress at `time`. Zero while it waits for its client.
+    fn waited_for_target(&self, time: Instant) -> Duration {
+        self.waits_for_target_since()
+            .map_or(Duration::ZERO, |since| time.duration_since(since))
+    }
+
+    /// Counts the request of an HTTP/1 client that has given up. The request itself continues, because only a reset
+    /// proves that the client no longer reads, and that can take minutes.
+    fn check_for_departure(&self) {
+        if let Some(closed_at) = self.connection.half_closed_at()
+            && self.waited_for_target(closed_at) > HALF_CLOSE_DELAY_MAX
+        {
+            self.count_as_abandoned(closed_at);
+        }
+    }
+
+    fn count_as_abandoned(&self, left_at: Instant) {
+        let has_waited = self.waited_for_target(left_at) >= PATIENCE_MIN;
+        let is_failure = (has_waited || self.connection.is_abandoned())
+            && self.destination.lock().is_some()
+            && !self.is_overdue.load(Ordering::Relaxed);
+        let outcome = is_failure.then_some(Outcome::Failed);
+        self.count(RequestEnd::Abandoned, outcome, left_at - self.started);
     }
 
     /// The first call divides the time so far.
@@ -302,8 +354,16 @@ impl AccessLogEntry {
 
     /// Call it regularly while the request is open, because an application that hangs returns no error.
     pub(super) fn check_for_hang(&self) {
-        if self.status.load(Ordering::Relaxed) == 0 && self.started.elapsed() >= UNANSWERED_AFTER {
-            self.count_as_unanswered();
+        self.check_for_departure();
+        if self.is_bodyless
+            && !self.is_counted.load(Ordering::Relaxed)
+            && self.started.elapsed() >= UNANSWERED_AFTER
+            && self.destination.lock().is_some()
+            && !self.is_overdue.swap(true, Ordering::Relaxed)
+            && let Some(site) = self.site()
+            && let Some(outcomes) = self.metrics().site_outcomes(site)
+        {
+            outcomes.record(Outcome::Failed, Duration::ZERO);
         }
     }
 
@@ -314,18 +374,6 @@ impl AccessLogEntry {
             .and_then(|site| self.metrics().site_outcomes(site))
         {
             outcomes.record(Outcome::Served, self.started.elapsed());
-        }
-    }
-
-    fn count_as_unanswered(&self) {
-        if self.may_hang.swap(false, Ordering::Relaxed)
-            && self.destination.lock().is_some()
-            && let Some(outcomes) = self
-                .site
-                .get()
-                .and_then(|site| self.metrics().site_outcomes(site))
-        {
-            outcomes.record(Outcome::Failed, Duration::ZERO);
         }
     }
 
@@ -430,11 +478,10 @@ impl Drop for AccessLogEntry {
         {
             self.cut(cause);
         }
-        if status == 0
-            && !self.is_revoked()
-            && (is_abandoned || self.started.elapsed() >= ABANDONED_AFTER)
-        {
-            self.count_as_unanswered();
+        // With another cause, the proxy has ended the request, and not its client.
+        if status == 0 && (is_abandoned || self.cut.get().is_none()) {
+            self.check_for_departure();
+            self.count_as_abandoned(Instant::now());
         }
         let (address, own) = (
             self.client_address(),

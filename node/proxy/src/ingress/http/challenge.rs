@@ -44,7 +44,7 @@ impl Server {
         let acme = &self.ingress.context.acme;
         let answer = acme.http_answer(&request.name, &request.token).await?;
         let mut response = Response::new(ResponseBody::text(Some(answer.into()), access.clone()));
-        access.answered(self.kind, response.status().as_u16(), None);
+        access.answered(response.status().as_u16(), None);
         let headers = response.headers_mut();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("text/plain"));
         headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));

@@ -145,6 +145,7 @@ impl Server {
         let trace = context.router.traces.continue_trace(user_trace);
         let access = Arc::new(AccessLogEntry::begin(
             self.ingress.clone(),
+            self.kind,
             connection,
             method.clone(),
             request.uri().path(),
@@ -186,6 +187,7 @@ impl Server {
                     && is_http2
                     && hop_by_hop::authenticates_connection(request.headers()) =>
             {
+                access.exclude_from_metrics();
                 return Err(h2::Reason::HTTP_1_1_REQUIRED.into());
             }
             Ok(route) => match self.admit(connection, &route, &access).await {
@@ -197,7 +199,7 @@ impl Server {
                     {
                         Ok(response) => Ok(response),
                         Err(ExchangeError::Unprocessed(error)) if is_http2 => {
-                            access.answered(self.kind, error.status.as_u16(), error.reason);
+                            access.answered(error.status.as_u16(), error.reason);
                             return Err(h2::Reason::REFUSED_STREAM.into());
                         }
                         Err(ExchangeError::Unprocessed(error) | ExchangeError::Other(error)) => {
@@ -207,7 +209,7 @@ impl Server {
                 }
                 Ok(LoginResult::Rejected(mut response)) => {
                     let status = response.status();
-                    access.answered(self.kind, status.as_u16(), None);
+                    access.answered(status.as_u16(), None);
                     headers::to_user(response.headers_mut(), status, request.version());
                     // The answer depends on the client's credentials, and may name the person.
                     caching::protect(response.headers_mut(), None);
@@ -223,7 +225,7 @@ impl Server {
         };
         let mut response = match result {
             Ok(response) => {
-                access.answered(self.kind, response.status().as_u16(), None);
+                access.answered(response.status().as_u16(), None);
                 response
             }
             Err(mut refusal) => {
@@ -233,7 +235,7 @@ impl Server {
                 if is_visitor && refusal.reason.is_some() {
                     access.set_error(refusal.conceal(trace.id()));
                 }
-                access.answered(self.kind, refusal.status.as_u16(), refusal.reason);
+                access.answered(refusal.status.as_u16(), refusal.reason);
                 if is_grpc {
                     refusal.grpc_response(ResponseBody::text(None, access), trace.id())
                 } else if is_kube {
