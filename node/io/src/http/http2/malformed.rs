@@ -1,4 +1,4 @@
-//! Finds the requests that h2 resets as malformed.
+//! Finds the requests that h2 rejects as malformed.
 //!
 //! Its API does not report them. Gaps between stream ids do not either: clients may skip ids, and a last request leaves
 //! no gap. h2 only emits a debug event while its connection is polled. The subscriber of the log passes that event to
@@ -16,18 +16,23 @@ use tracing::{Event, Level, Metadata};
 use mesh_proto::labels;
 
 /// How h2's messages begin. The first match applies.
-const MESSAGES: [(&str, Malformed); 3] = [
+const MESSAGES: [(&str, Malformed); 4] = [
+    (
+        "connection error PROTOCOL_ERROR -- failed HPACK decoding",
+        Malformed::Undecodable,
+    ),
     ("malformed headers: malformed path", Malformed::Url),
     ("malformed headers: ", Malformed::Other),
     ("stream error ", Malformed::Other),
 ];
 
-/// The part of a message that is read, in bytes. The rest can have a query, and therefore secrets.
+/// The part of a message that is compared, in bytes. No message may be logged, because it can have a query, and
+/// therefore secrets.
 const PREFIX_BYTES: usize = MESSAGES[0].0.len();
 
 thread_local! {
     /// The resets of the current poll, indexed by [`Malformed`].
-    static RESETS: Cell<[u32; 2]> = const { Cell::new([0; 2]) };
+    static RESETS: Cell<[u32; Malformed::ALL.len()]> = const { Cell::new([0; _]) };
 }
 
 labels! {
@@ -38,6 +43,9 @@ labels! {
         Url = "url",
         /// Another field of the head, the size of the head, or the framing of the body.
         Other = "other",
+        /// A field that h2 cannot represent, such as a URL that is not UTF-8. h2 takes it for an error of the header
+        /// compression, and closes the connection with all its requests.
+        Undecodable = "undecodable",
     }
     pub const ALL;
 }

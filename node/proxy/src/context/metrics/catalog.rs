@@ -229,18 +229,20 @@ metrics! {
     )
     .labels(&[Label::closed("result", || results().collect())]);
 
-    /// Requests by HTTP status. Rare statuses are grouped by class, as in `4xx`.
+    /// Requests by HTTP status. Rare statuses are grouped by class, as in `4xx`. The code is `abandoned` if the client
+    /// [left before the response](http.md#clients-that-give-up).
     INGRESS_REQUESTS: IntCounterVec = Declaration::new(
         "mesh_ingress_requests_total",
-        "HTTP requests by status code, or by class where the code is rare; connections of a tcp, socks5 or connect \
-         ingress or a passthrough site, and flows of a udp ingress, as `ok` or as the refusal's status.",
+        "HTTP requests by status code, by class where the code is rare, or as `abandoned`; connections of a tcp, socks5 or \
+         connect ingress or a passthrough site, and flows of a udp ingress, as `ok` or as the refusal's status.",
     )
     .labels(&[
         Label::closed("kind", || vec!["http", "sites", "tcp", "udp", "socks5", "connect"]),
         Label::closed("code", || CODES.into()),
     ]);
 
-    /// HTTP/2 requests that were [reset as malformed](../operate/troubleshooting.md#curl-reports-protocol_error). It
+    /// HTTP/2 requests that were [reset as malformed](../operate/troubleshooting.md#curl-reports-protocol_error). Each
+    /// `undecodable` one has [closed its whole connection](http.md#behind-caddy-or-haproxy). The counter
     /// stays 0 in a program that embeds a proxy and has its own `tracing` subscriber.
     INGRESS_HTTP2_RESETS: IntCounterVec = Declaration::new(
         "mesh_ingress_http2_resets_total",
@@ -248,10 +250,10 @@ metrics! {
     )
     .labels(&[Label::closed("reason", || Malformed::ALL.map(Malformed::as_str).into())]);
 
-    /// Time from an HTTP request to its response headers, including the application's own time.
+    /// Time from an HTTP request to its response headers, or until its client left. It includes the application's own time.
     INGRESS_REQUEST_DURATION_SECONDS: Histogram = Declaration::new(
         "mesh_ingress_request_duration_seconds",
-        "From an HTTP request to the head of its response, the target's own time included.",
+        "From an HTTP request to the head of its response or the client's departure, the target's own time included.",
     );
 
     /// Open client connections or UDP flows. `listen` is the [name of the ingress](config.md#port-ranges).
@@ -288,24 +290,25 @@ metrics! {
     )
     .labels(&[Label::closed("reason", || Reason::ALL.map(Reason::as_str).into()).described("a refusal reason")]);
 
-    /// HTTP requests to a site. An upgrade counts as `2xx`.
+    /// HTTP requests to a site. An upgrade counts as `2xx`, and a request whose client
+    /// [left before the response](http.md#clients-that-give-up) as `abandoned`.
     SITE_REQUESTS: IntCounterVec = Declaration::new(
         "mesh_site_requests_total",
-        "HTTP requests by site and class of status code; an upgrade counts as 2xx.",
+        "HTTP requests by site and class of status code, or as `abandoned`; an upgrade counts as 2xx.",
     )
-    .labels(&[Label::open("site").described("name and path"), Label::open("code").described("`2xx` to `5xx`")]);
+    .labels(&[Label::open("site").described("name and path"), Label::open("code").described("`2xx` to `5xx`, `abandoned`")]);
 
-    /// Total time from those requests to their response headers.
+    /// Total time from those requests to their response headers, or until their clients left.
     SITE_REQUEST_SECONDS: CounterVec = Declaration::new(
         "mesh_site_request_seconds_total",
-        "Sum of the times from an HTTP request to the head of its response, by site.",
+        "Sum of the times from an HTTP request to the head of its response or the client's departure, by site.",
     )
     .labels(&[Label::open("site")]);
 
     /// The distribution of the same times.
     SITE_REQUEST_DURATION_SECONDS: HistogramVec = Declaration::new(
         "mesh_site_request_duration_seconds",
-        "From an HTTP request to the head of its response; for the first 100 sites by name.",
+        "From an HTTP request to the head of its response or the client's departure; for the first 100 sites by name.",
     )
     .labels(&[Label::open("site")]);
 

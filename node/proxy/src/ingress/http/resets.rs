@@ -1,4 +1,4 @@
-//! Counts and logs the HTTP/2 requests that h2 resets as malformed. Most of them have no line in the access log.
+//! Counts and logs the HTTP/2 requests that h2 rejects as malformed. Most of them have no line in the access log.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -15,7 +15,7 @@ const LOG_TARGET: &str = "node::proxy::ingress::http";
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The limits of one ingress for its lines, indexed by [`Malformed`].
-pub(super) struct ResetLog(Mutex<[Throttle; 2]>);
+pub(super) struct ResetLog(Mutex<[Throttle; Malformed::ALL.len()]>);
 
 impl ResetLog {
     pub(super) fn new() -> Self {
@@ -31,10 +31,22 @@ impl ResetLog {
         };
         let remedy = match part {
             Malformed::Url => {
-                "the client must percent-encode characters such as quotes and angle brackets in its URL, or use HTTP/1.1"
+                "the client must percent-encode characters such as quotes and angle brackets in its URL, or use HTTP/1.1; if the peer is an HTTP proxy in front, let it use HTTP/1.1"
             }
             Malformed::Other => {
                 "add h2=debug to the log level to see the cause; that level also logs queries"
+            }
+            Malformed::Undecodable => {
+                tracing::warn!(
+                    target: LOG_TARGET,
+                    listen = %ingress.address,
+                    ?peer,
+                    reason = part.as_str(),
+                    suppressed,
+                    remedy = "the usual cause is a URL that is not UTF-8; if the peer is an HTTP proxy in front, let it use HTTP/1.1, so that one visitor cannot end the requests of others",
+                    "closed an HTTP/2 connection with all its requests, because one of them could not be decoded"
+                );
+                return;
             }
         };
         tracing::info!(
