@@ -42,6 +42,18 @@ pub(super) fn file(
     let (root, syntax_errors) = match Format::of(path, text) {
         Format::Toml => {
             let (root, errors) = DeTable::parse_recoverable(text);
+            if !errors.is_empty() && yaml::is_config(text) {
+                let place = Place::File {
+                    path: path.clone(),
+                    line: None,
+                };
+                let what = "is YAML or JSON, but a file with this name is read as TOML";
+                let remedy =
+                    "give it a name that ends in .yaml, .yml or .json, or write it in TOML";
+                report.incomplete = true;
+                report.error(place, "", what, remedy);
+                return Map::new();
+            }
             syntax::report_errors(text, root.get_ref(), &errors, &place_at, report);
             (root.into_inner(), errors)
         }
@@ -51,6 +63,7 @@ pub(super) fn file(
         }
     };
     let mut converter = Converter {
+        text,
         place_at: &place_at,
         syntax_errors: &syntax::error_offsets(&syntax_errors),
         origins,
@@ -69,6 +82,7 @@ pub(super) fn assignment(
     report: &mut Report,
 ) -> Option<(String, Value)> {
     let mut converter = Converter {
+        text,
         place_at: &|_| place.clone(),
         syntax_errors: &[],
         origins,
@@ -102,21 +116,22 @@ pub fn split_list(text: &str) -> Vec<&str> {
 }
 
 fn plain_value<'t>(text: &'t str, shape: &Shape, key: &str) -> Spanned<DeValue<'t>> {
-    let string = |text: &'t str| Spanned::new(0..0, DeValue::String(text.into()));
     let is_split = shape.element().is_some_and(accepts_string)
         && text.contains(',')
         && !UNSPLIT_LISTS.iter().any(|end| key.ends_with(end));
     if !is_split {
-        return string(text);
+        return Spanned::new(0..text.len(), DeValue::String(text.into()));
     }
     let mut list = DeArray::new();
     for entry in split_list(text) {
-        list.push(string(entry));
+        list.push(Spanned::new(0..0, DeValue::String(entry.into())));
     }
     Spanned::new(0..0, DeValue::Array(list))
 }
 
 struct Converter<'a> {
+    /// The file, or the value of a variable or flag.
+    text: &'a str,
     /// Returns the place of an offset in the text.
     place_at: &'a dyn Fn(usize) -> Place,
     /// The offsets of syntax errors, in ascending order.
@@ -172,6 +187,12 @@ impl Converter<'_> {
                 ValueKind::String(text.to_string())
             }
             (Shape::Boolean, DeValue::Boolean(value)) => ValueKind::Boolean(*value),
+            // Jinja prints booleans like this. Other keys take these words as strings, and the span includes any quotes.
+            (Shape::Boolean, found @ DeValue::String(_)) => match self.text.get(value.span()) {
+                Some("True") => ValueKind::Boolean(true),
+                Some("False") => ValueKind::Boolean(false),
+                _ => return self.wrong_type(found, shape, key, offset),
+            },
             (Shape::Integer, found @ DeValue::Integer(integer)) => {
                 match i64::from_str_radix(integer.as_str(), integer.radix()) {
                     Ok(integer) => ValueKind::I64(integer),

@@ -12,6 +12,7 @@ use super::errors::{ERRORS_MAX, Place, Report, quoted, truncated};
 use super::format::Format;
 use super::key::full_key;
 use super::lookalikes::lookalike;
+use super::sections::ROOT;
 use super::syntax::line_at;
 
 /// The deepest nesting, also after aliases are expanded. The deepest key needs five levels.
@@ -19,6 +20,12 @@ const LEVELS_MAX: usize = 32;
 
 /// The limit for the memory of all copies that anchors and aliases cause.
 const COPIED_BYTES_MAX: usize = 64 << 20;
+
+/// The memory of a value besides its text. The load converts it several times, and records its key and its place.
+const VALUE_BYTES: usize = 256;
+
+/// The memory of a table besides its entries. A B-tree allocates room for eleven of them at once.
+const TABLE_BYTES: usize = 1 << 10;
 
 /// The key whose tables are merged into the table around it.
 const MERGE_KEY: &str = "<<";
@@ -45,6 +52,17 @@ pub(super) fn table<'t>(
         reader.report.incomplete = true;
         DeTable::new()
     })
+}
+
+/// Returns whether `text` is a config in YAML or JSON: a table with a key that a config can have.
+pub(super) fn is_config(text: &str) -> bool {
+    let root = table(
+        text,
+        Format::Yaml,
+        &|_| Place::Nowhere,
+        &mut Report::default(),
+    );
+    ROOT.keys().iter().any(|key| root.contains_key(key.name))
 }
 
 /// An error was reported, and the rest of the file cannot be read.
@@ -147,7 +165,7 @@ impl<'t> YamlReader<'t, '_> {
                     return Ok(Item::Invalid);
                 }
                 let source = self.text.get(span.clone()).filter(|_| is_typed);
-                let typed = source.and_then(boolean_or_number);
+                let typed = source.and_then(|text| boolean_or_number(text, self.format));
                 typed.unwrap_or_else(|| DeValue::String(value.clone()))
             }
             Event::SequenceStart { .. } => DeValue::Array(self.list(key, level + 1)?),
@@ -159,6 +177,10 @@ impl<'t> YamlReader<'t, '_> {
                     return Ok(Item::Invalid);
                 };
                 self.count_copy(anchored.get_ref(), level, span.start)?;
+                // The span of a string shows whether it was written in quotes.
+                if anchored.get_ref().is_str() {
+                    return Ok(Item::Value(anchored));
+                }
                 anchored.into_inner()
             }
             _ => return Ok(Item::End),
@@ -246,7 +268,10 @@ impl<'t> YamlReader<'t, '_> {
         offset: usize,
     ) -> Result<(), Unparsable> {
         self.check_level(level, offset)?;
-        self.copied_bytes += size_of::<Value<'_>>() + value.as_str().map_or(0, str::len);
+        self.copied_bytes += VALUE_BYTES + value.as_str().map_or(0, str::len);
+        if value.is_table() {
+            self.copied_bytes += TABLE_BYTES;
+        }
         if self.copied_bytes > COPIED_BYTES_MAX {
             let what = format!(
                 "has aliases that expand to more than {} MiB",
@@ -258,7 +283,7 @@ impl<'t> YamlReader<'t, '_> {
             self.count_copy(entry.get_ref(), level + 1, offset)?;
         }
         for (name, entry) in value.as_table().into_iter().flatten() {
-            self.copied_bytes += size_of_val(name) + name.get_ref().len();
+            self.copied_bytes += name.get_ref().len();
             self.count_copy(entry.get_ref(), level + 1, offset)?;
         }
         Ok(())
@@ -310,9 +335,13 @@ fn is_null(text: &str) -> bool {
 }
 
 /// Reads an unquoted value. Only decimal numbers, `true` and `false` are not strings.
-fn boolean_or_number(text: &str) -> Option<DeValue<'_>> {
-    // PyYAML does not quote strings such as `1234e56` and `0o17`, so an exponent counts only with its sign.
-    let digits = text.replacen("e+", "", 1).replacen("e-", "", 1);
+fn boolean_or_number(text: &str, format: Format) -> Option<DeValue<'_>> {
+    let digits = if format == Format::Json {
+        text.replacen(['e', 'E'], "", 1)
+    } else {
+        // PyYAML does not quote strings such as `1234e56` and `0o17`, so an exponent counts only with its sign.
+        text.replacen("e+", "", 1).replacen("e-", "", 1)
+    };
     let is_number = digits
         .chars()
         .all(|next| matches!(next, '0'..='9' | '.' | '-' | '+'));

@@ -74,7 +74,18 @@ fn errors_have_the_line_and_the_syntax_of_their_file() {
     let doubling_aliases: String = (1..30)
         .map(|level| format!("a{level}: &a{level} [*a{0}, *a{0}]\n", level - 1))
         .collect();
+    // Each of these two has little text, and would take 500 MiB.
+    let small_tables = format!(
+        "a: &a {}1{}\nb: &b [{}]\nc: [{}]",
+        "{k: ".repeat(8),
+        "}".repeat(8),
+        "*a,".repeat(250),
+        "*b,".repeat(250),
+    );
+    let short_strings = format!("a: &a [{}]\nb: [{}]", "x,".repeat(1000), "*a,".repeat(1000));
     for (text, expected) in [
+        (small_tables.as_str(), "more than 64 MiB"),
+        (&short_strings, "more than 64 MiB"),
         (
             "# é\nproxy:\n  gruop: a",
             "n.yaml:5: proxy.gruop: unknown key: did you mean \"group\"?",
@@ -83,7 +94,7 @@ fn errors_have_the_line_and_the_syntax_of_their_file() {
             "proxy:\n  end_revoked: yes",
             "n.yaml:4: proxy.end_revoked: expected a boolean, got \"yes\"",
         ),
-        ("proxy: {end_revoked: True}", "expected a boolean"),
+        ("proxy: {end_revoked: 'True'}", "expected a boolean"),
         (
             "proxy: {generation: 1234e56}",
             "expected an integer, got \"1234e56\"",
@@ -138,6 +149,55 @@ fn errors_have_the_line_and_the_syntax_of_their_file() {
         let shown = without_directory(&files, &load(&files, "n.json", text).unwrap_err());
         assert!(shown.contains(expected), "{text}\n{shown}");
     }
+}
+
+#[test]
+fn the_booleans_of_jinja_count_only_where_a_key_takes_a_boolean() {
+    let files = Files::new();
+    let text = format!(
+        "{YAML_HEAD}proxy:\n  state_dir: &on True\n  dial_needs_grant: True\n  adopt_denials: False\n  \
+         share_acme_keys: *on\n"
+    );
+    let mut sources = sources(&files, "n.yaml", &text);
+    sources.env = vec![("MESH__PROXY__READ_NEEDS_GRANT".into(), "True".into())];
+    let shown = resolve(&sources).unwrap().effective.to_json().unwrap();
+    let proxy = &shown["config"]["proxy"];
+    assert_eq!(proxy["dial_needs_grant"], true);
+    assert_eq!(proxy["adopt_denials"], false);
+    assert_eq!(proxy["share_acme_keys"], true);
+    assert_eq!(proxy["read_needs_grant"], true);
+    assert!(proxy["state_dir"].as_str().unwrap().ends_with("True"));
+}
+
+#[test]
+fn a_number_in_json_may_have_any_exponent() {
+    let files = Files::new();
+    for number in ["1e3", "1E3", "1E+3", "1.0e3", "10000E-1"] {
+        let text = format!(
+            r#"{{"role": "proxy", "tls": {{"ca": "ca.pem", "cert": "proxy.pem", "key": "proxy.key"}},
+                "proxy": {{"generation": {number}, "group": "1e3"}}}}"#
+        );
+        let loaded = load(&files, "n.json", &text).unwrap();
+        let shown = loaded.effective.to_json().unwrap();
+        assert_eq!(shown["config"]["proxy"]["generation"], 1000, "{number}");
+        assert_eq!(shown["config"]["proxy"]["group"], "1e3");
+    }
+}
+
+#[test]
+fn yaml_under_another_ending_gets_one_error() {
+    let files = Files::new();
+    for (name, text) in [
+        ("n.new", YAML_HEAD),
+        ("n.toml", "---\nproxy:\n  group: a\n"),
+        ("n", "{\n  \"role\": \"proxy\"\n}\n"),
+    ] {
+        let errors = load(&files, name, text).unwrap_err();
+        assert_eq!(errors.iter().count(), 1, "{errors}");
+        assert!(errors.to_string().contains("ends in .yaml, .yml or .json"));
+    }
+    let typo = load(&files, "n.toml", "role: 'proxy'\n[tls]\nca = 'ca.pem'\n").unwrap_err();
+    assert!(typo.to_string().contains("n.toml:1: not valid TOML"));
 }
 
 #[test]

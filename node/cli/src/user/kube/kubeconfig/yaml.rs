@@ -12,6 +12,9 @@ use serde_saphyr::granit_parser::{Event, Options, Parser, ScalarStyle, StrInput,
 /// The limit of all copies that anchors and aliases cause.
 const COPIED_BYTES_MAX: usize = 64 << 20;
 
+/// The memory of a mapping besides its entries. A B-tree allocates room for eleven of them at once.
+const MAPPING_BYTES: usize = 11 * size_of::<(String, Value)>();
+
 const NESTING_LEVELS_MAX: usize = 100;
 
 /// It quotes nothing, because the file has credentials.
@@ -139,6 +142,9 @@ fn merged_entries(value: Value) -> Option<Vec<(String, Value)>> {
 /// Adds the size of `value` to `bytes`, and checks the limits for a copy at `level`.
 fn count_copy(value: &Value, level: usize, bytes: &mut usize) -> Result<(), YamlError> {
     *bytes += size_of::<Value>() + value.as_str().map_or(0, str::len);
+    if value.is_object() {
+        *bytes += MAPPING_BYTES;
+    }
     if *bytes > COPIED_BYTES_MAX {
         return Err(YamlError::TooLarge);
     }
