@@ -341,3 +341,33 @@ fn settings_of_shells_are_withheld_only_from_shells() -> Result {
     assert_eq!(laptop.sh(DEV, script)?, "1\n2\n3");
     Ok(())
 }
+
+#[test]
+fn the_advice_for_a_service_on_a_unix_socket_works() -> Result {
+    let mut office = Office::start()?;
+    let server =
+        "ncat --verbose --listen --keep-open --unixsock /srv/cache.sock --sh-exec 'echo PONG'";
+    let _server = office.remote.start(ROOT, server, "Listening")?;
+    let service = "[[service]]\nname = 'cache'\naddress = 'unix:/srv/cache.sock'\n";
+    office.reconfigure(
+        "namespace = \"shop\"\n",
+        &format!("namespace = 'shop'\n{service}"),
+    )?;
+    let forward = "mesh forward unix:$HOME/cache.sock:a1/service:cache";
+    let advice =
+        format!("service cache (is on a Unix socket: run `{forward}`, or set service.port at a1");
+    office.laptop.exits(DEV, &in_session("true"), 0, &advice)?;
+
+    office.reconfigure(service, &format!("{service}port = 6379\n"))?;
+    assert_eq!(office.exec("ncat --recv-only cache 6379")?, "PONG");
+
+    office
+        .remote
+        .sh(ROOT, "echo CACHE=/srv/cache.sock >>/etc/web/env")?;
+    let advice = format!("run `{forward}`, use that path in your own CACHE, and add --keep CACHE");
+    office.laptop.exits(DEV, &in_session("true"), 0, &advice)?;
+    let _forward = office.laptop.start(DEV, forward, "ready")?;
+    let client = "CACHE=$HOME/cache.sock mesh session exec a1/web --keep CACHE -- sh -c 'ncat --recv-only --unixsock $CACHE'";
+    assert_eq!(office.laptop.sh(DEV, client)?, "PONG");
+    Ok(())
+}

@@ -14,13 +14,13 @@ use mesh_config::input::{describe, read_open};
 use mesh_config::{AgentBase, PodVolumeAccess, SessionsConfig, WorkloadConfig, writable_volumes};
 use mesh_link::paths::PathResolver;
 use mesh_proto::actor::Actor;
-use mesh_proto::target::IpProtocol;
+use mesh_proto::target::{IpProtocol, Target};
 use mesh_proto::wire::Protocol;
 
 use super::env_file;
 use super::volume::offer::{self, VolumeOffer};
 use crate::kubernetes::{DiscoveredWorkload, PodContents, PodFile, Variable};
-use crate::remedy::Remedy;
+use crate::remedy::{Remedy, in_config};
 
 /// The most entries of a directory of variables.
 const DIRECTORY_ENTRIES_MAX: usize = 10_000;
@@ -143,6 +143,7 @@ pub(super) fn read(
             document.withheld.insert(name, reason);
         }
     }
+    withhold_sockets(&mut document, agent, sessions);
     let is_secret = |name: &&String| {
         let mut places = Path::new(name).ancestors().filter_map(Path::to_str);
         secrets.contains_key(*name) || places.any(|it| discovered.pod.of_secrets.contains(it))
@@ -231,6 +232,41 @@ fn add_pod_files(
             &mut document.file_versions
         };
         versions.insert(path.clone(), file.version.clone());
+    }
+}
+
+/// Explains how to reach the services on Unix sockets. A session has such a service only if it has a `port`, and never
+/// has the path, which the variables of the workload may name.
+fn withhold_sockets(document: &mut Workload, agent: &AgentBase, sessions: &SessionsConfig) {
+    let agent_name = &agent.common.name;
+    for service in &agent.services {
+        let Target::Unix(path) = &service.address else {
+            continue;
+        };
+        let path = path.to_string();
+        let name = &service.name;
+        let forward =
+            format!("run `mesh forward unix:$HOME/{name}.sock:{agent_name}/service:{name}`");
+        let variables: Vec<&str> = document
+            .variables
+            .iter()
+            .filter(|(_, value)| value.contains(&path))
+            .map(|(variable, _)| variable.as_str())
+            .collect();
+        if !variables.is_empty() {
+            let why = format!(
+                "is a Unix socket at {agent_name}: {forward}, use that path in your own {}, and add --keep {}",
+                variables.join(" and "),
+                variables.join(" --keep "),
+            );
+            document.withheld.entry(path).or_insert(why);
+        } else if sessions.service_port(service).is_none() {
+            let why = format!(
+                "is on a Unix socket: {forward}, or set {} at {agent_name} to reach it by name",
+                in_config("service.port")
+            );
+            document.withheld.insert(format!("service {name}"), why);
+        }
     }
 }
 
