@@ -18,6 +18,7 @@ pub(super) mod health;
 pub(super) mod https_ingress;
 mod identity;
 pub(super) mod ingress;
+mod ingress_family;
 pub(super) mod ingress_gateway;
 pub(super) mod ingress_kind;
 pub(super) mod ingress_port;
@@ -405,7 +406,7 @@ fn read_proxy(
         trust,
     });
     let ingresses = RootSection::ingress().read(check, "");
-    let ingresses = validate_each("ingress", ingresses, |table, ingress| {
+    let mut ingresses = validate_each("ingress", ingresses, |table, ingress| {
         let ingress = ingress.validate(check, table)?;
         let Some(clusters) = clusters else {
             return Some(ingress);
@@ -420,6 +421,10 @@ fn read_proxy(
         }
         Some(ingress)
     });
+    if let Some((common, ingresses)) = common.as_ref().zip(ingresses.as_mut()) {
+        let served = proxy.serve_config.as_ref().and_then(Option::as_deref);
+        ingress_family::adapt(check, common.quic.listen, served, ingresses);
+    }
     let sites = RootSection::site().read(check, "")?;
     spec.sites = site_table::validate(check, sites, ingresses.as_deref(), clusters);
     if let Some((own, grants)) = own.zip(grants.as_deref()) {

@@ -4,7 +4,7 @@
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::path::{Path, PathBuf};
+use std::path::{Path, PathBuf, absolute};
 use std::sync::Arc;
 
 use super::checker::Checker;
@@ -151,6 +151,16 @@ impl Checker<'_> {
         self.named.copy.is_some() && is_in(&self.origins.find(key).0, &is_copied)
     }
 
+    /// Whether `key` is from a snapshot, or from a file in `served`, the directory of a source.
+    pub(super) fn is_shared(&self, key: &str, served: Option<&Path>) -> bool {
+        match served {
+            Some(directory) => is_in(&self.origins.find(key).0, &|file| {
+                is_inside(directory, file)
+            }),
+            None => self.is_from_snapshot(key),
+        }
+    }
+
     /// Records a resolved path. If a file of the copy names it, returns its place in the copy.
     pub(super) fn confine(&mut self, key: &str, path: PathBuf) -> Option<PathBuf> {
         if let Some(copy) = &self.named.copy
@@ -166,6 +176,11 @@ impl Checker<'_> {
         }
         Some(path)
     }
+}
+
+fn is_inside(directory: &Path, path: &Path) -> bool {
+    absolute(directory)
+        .is_ok_and(|directory| absolute(path).is_ok_and(|path| path.starts_with(directory)))
 }
 
 fn is_in(place: &Place, is_shared: &dyn Fn(&Path) -> bool) -> bool {
@@ -222,7 +237,7 @@ impl Sharing {
         let named = std::mem::take(&mut check.named);
         if let Some(directory) = &proxy.serve_config {
             let files = SharedFiles {
-                directory: std::path::absolute(directory).unwrap_or_default(),
+                directory: absolute(directory).unwrap_or_default(),
                 dial_needs_grant: proxy.dial_needs_grant,
                 read_needs_grant: proxy.read_needs_grant,
                 ..SharedFiles::default()
@@ -271,9 +286,7 @@ impl Sharing {
         shares_keys: bool,
     ) -> Self {
         let origins = check.origins;
-        let is_inside = |path: &Path| {
-            std::path::absolute(path).is_ok_and(|it| it.starts_with(&files.directory))
-        };
+        let is_inside = |path: &Path| is_inside(&files.directory, path);
         if origins.file.as_deref().is_some_and(is_inside)
             || !origins.includes.iter().any(|it| is_inside(it))
         {

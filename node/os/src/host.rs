@@ -19,7 +19,7 @@ use std::ffi::OsString;
 use std::io;
 use std::net::SocketAddr;
 use std::ops::RangeInclusive;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 /// The allocator of the program. glibc's uses 6 % more CPU for a connection, and musl's twice as much for bulk transfers.
 #[cfg(all(linux, feature = "allocator"))]
@@ -28,6 +28,7 @@ use prometheus::core::Collector;
 use rustls::RootCertStore;
 use rustls::client::danger::ServerCertVerifier;
 use rustls::crypto::CryptoProvider;
+use socket2::{Domain, Socket, Type};
 
 pub use self::advice::{ADVICE, Advice};
 #[cfg(linux)]
@@ -43,6 +44,18 @@ use self::windows as system;
 pub fn prepare_process() {
     #[cfg(all(unix, not(linux)))]
     raise_file_limit(unix::FILES_PORTABLE_MAX);
+}
+
+/// Returns whether a socket on `[::]` accepts both IPv6 and IPv4. It does not if the kernel has no IPv6, or with
+/// `net.ipv6.bindv6only`. The answer stays the same for the life of the process.
+#[must_use]
+pub fn has_dual_stack() -> bool {
+    static HAS_DUAL_STACK: LazyLock<bool> = LazyLock::new(|| {
+        let socket = Socket::new(Domain::IPV6, Type::STREAM, None);
+        // On Windows, `net::bind` turns the option off.
+        socket.is_ok_and(|socket| cfg!(windows) || matches!(socket.only_v6(), Ok(false)))
+    });
+    *HAS_DUAL_STACK
 }
 
 /// Returns the name of this host.

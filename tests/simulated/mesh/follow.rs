@@ -5,6 +5,7 @@ mod hosts;
 mod recovery;
 
 use std::fs;
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use anyhow::ensure;
@@ -84,6 +85,40 @@ fn a_stopped_follower_has_each_change_before_it_serves() -> Result {
             ensure!(hosts.shared(0)?.followers[0].needs_restart.is_empty());
             hosts.change(0, "shared/port.toml", &public).await?;
             assert_eq!(hosts.status(1, 81, "cat").await?, 200);
+            Ok(())
+        },
+    )
+}
+
+#[test]
+fn a_follower_with_ipv6_serves_shared_ingresses_on_both_families() -> Result {
+    run(
+        "a_follower_with_ipv6_serves_shared_ingresses_on_both_families",
+        async |world| {
+            let mut hosts = Hosts::start(world, 2).await?;
+            let config = fs::read_to_string(hosts.path(1, "node.toml"))?;
+            hosts.stop(1).await?;
+            hosts.write(1, "node.toml", &config.replace("0.0.0.0:7443", "[::]:7443"))?;
+            hosts.restart(1).await?;
+            hosts.world.run_for(10 * SECOND).await;
+
+            // The grant names the ingress as the source has written it.
+            let port = "[[grant]]\nwho = ['ingress:0.0.0.0:81']\nmay = ['dial']
+                [[ingress]]\nkind = 'tcp'\nlisten = '0.0.0.0:81'\nopen = true\nagent = 'a-1'\ntarget = '127.0.0.1:80'\n";
+            for (keys, has_ipv6) in [("", true), ("allow_from = '0.0.0.0/0'", false), ("", true)] {
+                hosts
+                    .change(0, "shared/port.toml", &format!("{port}{keys}"))
+                    .await?;
+                for ip in hosts.world.net().ips(hosts.proxies[1]) {
+                    assert_eq!(hosts.status_at(SocketAddr::new(ip, 80), "ann").await?, 200);
+                    let status = hosts.status_at(SocketAddr::new(ip, 81), "ann").await;
+                    assert_eq!(
+                        status.ok(),
+                        (ip.is_ipv4() || has_ipv6).then_some(200),
+                        "{ip} {keys}"
+                    );
+                }
+            }
             Ok(())
         },
     )

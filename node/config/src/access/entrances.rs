@@ -238,7 +238,7 @@ impl<'a> Entrance<'a> {
         if has_front && allowed.iter().all(|list| list.admits(None)) {
             return Ok(());
         }
-        let families = if self.ingress.listen.is_ipv4() && !has_front {
+        let families = if self.ingress.bound_range().first.is_ipv4() && !has_front {
             &ClientNetworks::FAMILIES[..1]
         } else {
             &ClientNetworks::FAMILIES

@@ -83,6 +83,7 @@ impl From<IngressConfig> for IngressSpec {
         };
         Self {
             listen: config.listen,
+            socket_ip: None,
             port_count: 1,
             keys: ListenerKeys {
                 connections_max: config.connections_max,

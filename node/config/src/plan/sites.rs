@@ -165,7 +165,7 @@ fn ingress_groups<'a>(
                 (!is_common && (site.has_networks() || ingress.has_networks())).then(|| {
                     (
                         pair.network_ids[side],
-                        ingress.listen.is_ipv4(),
+                        ingress.bound_range().first.is_ipv4(),
                         ingress.has_front(),
                     )
                 }),

@@ -144,6 +144,7 @@ impl IngressSection {
             keys: ListenerKeys::of(&self.listener)?,
             kind_keys,
             listen: self.listener.listen?,
+            socket_ip: None,
             port_count: port_count?,
             certificates,
             acme,

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::mem::discriminant;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 
@@ -36,6 +36,8 @@ const REPORT_ORDER: [&str; 7] = [
 pub struct IngressSpec {
     /// The address of the first port.
     pub listen: SocketAddr,
+    /// The IP address that this proxy binds for a shared ingress, in place of that of `listen`.
+    pub socket_ip: Option<IpAddr>,
     /// More than 1 only for the kinds `tcp` and `udp`.
     pub port_count: u16,
     /// The keys with a default that all kinds have, to which this struct dereferences.
@@ -99,6 +101,15 @@ impl IngressSpec {
         }
     }
 
+    /// Returns the addresses of its sockets.
+    pub fn bound_range(&self) -> ListenRange {
+        let mut range = self.range();
+        if let Some(ip) = self.socket_ip {
+            range.first.set_ip(ip);
+        }
+        range
+    }
+
     /// Whether clients connect with TLS.
     pub fn has_tls(&self) -> bool {
         !self.certificates.is_empty() || self.acme.is_some() || self.has_proxy_certificate
@@ -131,6 +142,7 @@ impl IngressSpec {
             && self.has_proxy_certificate == new.has_proxy_certificate;
         let has_same_kind = discriminant(&self.protocol) == discriminant(&new.protocol);
         for (name, is_same) in [
+            ("listen", self.socket_ip == new.socket_ip),
             ("tls", has_same_tls),
             ("auth", self.auth == new.auth),
             ("kind", has_same_kind),

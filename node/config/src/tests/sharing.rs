@@ -103,6 +103,71 @@ fn a_follower_names_the_keys_that_no_source_of_its_version_sends() {
 }
 
 #[test]
+fn a_follower_with_ipv6_adds_it_to_shared_ingresses() {
+    let ipv6 = "quic.listen = '[::]:7443'\nquic.advertise = ['p2.test:7443']\n";
+    let with_own = |listen| format!("{ipv6}{}", ingress("sites", listen, "open = true"));
+    for (own, listen, keys, expected) in [
+        (ipv6, "0.0.0.0:80", "", "[::]:80"),
+        (ipv6, "0.0.0.0:80", "deny_from = '192.0.2.7'", "[::]:80"),
+        (ipv6, "0.0.0.0:80", "deny_from = '0.0.0.0/0'", "0.0.0.0:80"),
+        (
+            ipv6,
+            "0.0.0.0:80",
+            "allow_from = '10.0.0.0/8'",
+            "0.0.0.0:80",
+        ),
+        (ipv6, "127.0.0.1:80", "", "127.0.0.1:80"),
+        ("", "0.0.0.0:80", "", "0.0.0.0:80"),
+        ("", "[::]:80", "", "[::]:80"),
+        (
+            &with_own("0.0.0.0:81"),
+            "0.0.0.0:80",
+            "",
+            "0.0.0.0:81 [::]:80",
+        ),
+        (
+            &with_own("[fd00::2]:80"),
+            "0.0.0.0:80",
+            "",
+            "[fd00::2]:80 0.0.0.0:80",
+        ),
+    ] {
+        let text = ingress("sites", listen, &format!("open = true\n{keys}"));
+        let copy = SharedFiles {
+            configs: vec!["a.toml".into()],
+            texts: [("a.toml".into(), text)].into(),
+            ..SharedFiles::default()
+        };
+        let ingresses = follow(own, &copy.into()).unwrap().ingresses;
+        let bound: Vec<String> = ingresses
+            .iter()
+            .map(|ingress| ingress.bound_range().to_string())
+            .collect();
+        assert_eq!(bound.join(" "), expected, "{own} {keys}");
+        assert_eq!(ingresses.last().unwrap().range().to_string(), listen);
+    }
+}
+
+/// A follower that becomes the source must not lose IPv6.
+#[test]
+fn a_source_with_ipv6_adds_it_to_shared_ingresses() {
+    let files = with_shared();
+    files.write(
+        "shared/a.toml",
+        &ingress("sites", "0.0.0.0:80", "open = true"),
+    );
+    let own = ingress("sites", "0.0.0.0:81", "open = true");
+    let text = format!("{SOURCE}quic.listen = '[::]:7443'\n{own}");
+    let bound: Vec<String> = load(&files, &text)
+        .unwrap()
+        .ingresses
+        .iter()
+        .map(|ingress| ingress.bound_range().to_string())
+        .collect();
+    assert_eq!(bound, ["0.0.0.0:81", "[::]:80"]);
+}
+
+#[test]
 fn a_follower_publishes_no_protected_site_of_a_snapshot() {
     let site = "[[site]]\nname = 'a.test'\nagent = 'a1'\ntarget = 'service:web'\n";
     let local = ingress("sites", "127.0.0.1:1", "");

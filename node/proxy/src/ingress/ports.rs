@@ -148,13 +148,13 @@ impl VacatedPorts {
         &mut self,
         listen: ListenRange,
     ) -> Result<Binding<Listeners>, BindError> {
-        let (name, listeners) = self.tcp.bind_all(&self.context, listen)?;
+        let (range, listeners) = self.tcp.bind_all(&self.context, listen)?;
         let ports = BoundPorts {
             tcp: listeners.iter().map(Arc::downgrade).collect(),
             udp: Vec::new(),
         };
         Ok(Binding {
-            name,
+            range,
             ports,
             sockets: Listeners::new(listeners),
         })
@@ -166,7 +166,7 @@ impl VacatedPorts {
         listen: ListenRange,
     ) -> Result<Binding<Vec<Arc<UdpPort>>>, BindError> {
         let bound = self.udp.bind_all(&self.context, listen);
-        let (name, sockets) = bound.map_err(|(address, error)| {
+        let (range, sockets) = bound.map_err(|(address, error)| {
             (
                 address,
                 io::Error::new(error.kind(), format!("UDP: {error}")),
@@ -177,7 +177,7 @@ impl VacatedPorts {
             udp: sockets.iter().map(Arc::downgrade).collect(),
         };
         Ok(Binding {
-            name,
+            range,
             ports,
             sockets,
         })
@@ -221,18 +221,18 @@ impl<S> Vacated<S> {
         context: &IngressContext,
         listen: ListenRange,
     ) -> Result<(ListenRange, Ports<S>), BindError> {
-        let mut name = listen;
+        let mut range = listen;
         let mut ports = Vec::new();
         for address in listen.addresses() {
             let port = self
                 .bind_one(context, address)
                 .map_err(|error| (address, open_files::with_remedy(error)))?;
             if ports.is_empty() {
-                name.first = port.address;
+                range.first = port.address;
             }
             ports.push(port);
         }
-        Ok((name, ports))
+        Ok((range, ports))
     }
 
     fn bind_one(
@@ -277,7 +277,7 @@ impl<S> Vacated<S> {
 /// The sockets of a new ingress.
 pub(super) struct Binding<S> {
     /// With the port that the system has chosen for the port 0.
-    pub(super) name: ListenRange,
+    pub(super) range: ListenRange,
     pub(super) ports: BoundPorts,
     pub(super) sockets: S,
 }

@@ -98,9 +98,10 @@ impl Ingresses {
             .iter()
             .map(|ingress| {
                 let same_ports = running.get_mut(&ingress.range())?;
-                let position = same_ports
-                    .iter()
-                    .position(|old| old.settings().config.speaks_like(ingress))?;
+                let position = same_ports.iter().position(|old| {
+                    let old = &old.settings().config;
+                    old.speaks_like(ingress) && old.socket_ip == ingress.socket_ip
+                })?;
                 same_ports.remove(position)
             })
             .collect();
@@ -346,7 +347,7 @@ impl ConfigEntry<'_> {
         }
         if self.context.lifecycle.phase() == Phase::Draining {
             return Ok(PreparedIngress {
-                ingress: self.create(settings, self.config.range(), BoundPorts::default()),
+                ingress: self.create(settings, self.config.bound_range(), BoundPorts::default()),
                 action: Action::KeepClosed,
             });
         }
@@ -357,11 +358,11 @@ impl ConfigEntry<'_> {
         };
         open_files::check(self.port_count).map_err(|error| bind_error((address, error)))?;
         let Binding {
-            name,
+            range,
             ports,
             sockets,
-        } = bind(&mut self.vacated.borrow_mut(), self.config.range()).map_err(bind_error)?;
-        let ingress = self.create(settings, name, ports);
+        } = bind(&mut self.vacated.borrow_mut(), self.config.bound_range()).map_err(bind_error)?;
+        let ingress = self.create(settings, range, ports);
         let action = start(sockets, ingress.clone())?;
         Ok(PreparedIngress { ingress, action })
     }
@@ -369,19 +370,21 @@ impl ConfigEntry<'_> {
     fn create(
         &self,
         settings: IngressSettings,
-        name: ListenRange,
+        bound: ListenRange,
         ports: BoundPorts,
     ) -> Arc<Ingress> {
+        let mut name = bound;
+        name.first.set_ip(self.config.listen.ip());
         // The address for nodes changes only with a restart, so they follow an ingress whose address changes earlier.
         let has_node_port = self.context.websocket.port.address.is_some_and(|address| {
             name.protocol == IpProtocol::Tcp
-                && (address == name.first
+                && ([name.first, bound.first].contains(&address)
                     || (self.vacates_node_port && may_conflict(address, name.first)))
         });
         let ingress = Arc::new(Ingress {
             context: self.context.clone(),
             settings: Live::new(settings),
-            address: name.first,
+            address: bound.first,
             name,
             ports,
             has_node_port,

@@ -170,6 +170,11 @@ impl<'w> Hosts<'w> {
     /// Returns the status of a request for `web.test` with a token.
     pub(super) async fn status(&self, index: usize, port: u16, token: &str) -> Result<u16> {
         let address = SocketAddr::new(self.world.net().ip(self.proxies[index]), port);
+        self.status_at(address, token).await
+    }
+
+    /// Like [`Self::status`], at any address.
+    pub(super) async fn status_at(&self, address: SocketAddr, token: &str) -> Result<u16> {
         let mut socket = self.world.connect(self.client, address).await?;
         let request = format!(
             "GET / HTTP/1.1\r\nHost: web.test\r\nAuthorization: Bearer {token}-0123456789abcdef\r\n\r\n"

@@ -103,7 +103,7 @@ fn direct_host(address: &str) -> Option<String> {
 
 /// Whether the clients of other hosts connect to this ingress themselves, and find no IPv6 at its port.
 fn lacks_ipv6(ingress: &IngressSpec, all: &[IngressSpec]) -> bool {
-    let range = ingress.range();
+    let range = ingress.bound_range();
     let has_twin = all
         .iter()
         .map(IngressSpec::range)

@@ -198,7 +198,7 @@ fn listeners(spec: &NodeSpec<RoleBase>) -> Vec<(String, ListenRange)> {
     let common = spec.common();
     let ingresses = spec.ingresses.iter().enumerate();
     let mut listeners: Vec<_> = ingresses
-        .map(|(index, ingress)| (format!("ingress[{index}].listen"), ingress.range()))
+        .map(|(index, ingress)| (format!("ingress[{index}].listen"), ingress.bound_range()))
         .collect();
     if let RoleBase::Agent(agent) = &spec.base {
         for (index, service) in agent.services.iter().enumerate() {

@@ -1,0 +1,87 @@
+//! The IP families of shared ingresses.
+//!
+//! One file says `0.0.0.0` or `[::]` for all proxies, but each has its own `quic.listen` and its own kernel. Each therefore
+//! chooses the address of the sockets. The source does so too, because a follower can become the source. The ingress keeps
+//! its `listen` as its name, to which the shared grants and sites refer.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::path::Path;
+
+use super::clients::ClientNetworks;
+use super::ingress_spec::IngressSpec;
+use super::listeners::ListenRange;
+use crate::checker::Checker;
+use crate::sharing::FOLLOW_KEY;
+
+const ANY_IPV4: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
+const ANY_IPV6: IpAddr = IpAddr::V6(Ipv6Addr::UNSPECIFIED);
+
+/// The listeners of a proxy that are no ingresses, and may have the TCP port of one.
+const OTHER_LISTENERS: [&str; 3] = ["quic.websocket_listen", "metrics.listen", "admin.listen"];
+
+/// Sets [`IngressSpec::socket_ip`] of the shared ingresses. `quic` is `quic.listen`, and `served` is `proxy.serve_config`.
+pub(super) fn adapt(
+    check: &Checker<'_>,
+    quic: SocketAddr,
+    served: Option<&Path>,
+    ingresses: &mut [IngressSpec],
+) {
+    if served.is_none() && !check.is_set(FOLLOW_KEY) {
+        return;
+    }
+    let Some((written, bound)) = replacement(quic.ip(), mesh_os::host::has_dual_stack()) else {
+        return;
+    };
+    // A port that the other family already has a listener for would be bound twice.
+    let others = OTHER_LISTENERS
+        .into_iter()
+        .filter_map(|key| ListenRange::written(check, key));
+    let taken: BTreeSet<_> = ingresses
+        .iter()
+        .map(IngressSpec::range)
+        .chain(others)
+        .filter(|range| range.first.is_ipv6() == bound.is_ipv6())
+        .flat_map(|range| range.ports().map(move |port| (range.protocol, port)))
+        .collect();
+    for (index, ingress) in ingresses.iter_mut().enumerate() {
+        let range = ingress.range();
+        if ingress.listen.ip() == written
+            && check.is_shared(&format!("ingress[{index}].listen"), served)
+            && !range
+                .ports()
+                .any(|port| taken.contains(&(range.protocol, port)))
+            && (bound.is_ipv4() || admits_both_families(ingress))
+        {
+            ingress.socket_ip = Some(bound);
+        }
+    }
+}
+
+/// Returns the address of shared ingresses that does not suit a proxy, and the one that it binds instead.
+fn replacement(quic: IpAddr, has_dual_stack: bool) -> Option<(IpAddr, IpAddr)> {
+    if has_dual_stack {
+        (quic == ANY_IPV6).then_some((ANY_IPV4, ANY_IPV6))
+    } else {
+        quic.is_ipv4().then_some((ANY_IPV6, ANY_IPV4))
+    }
+}
+
+/// A client falls back to IPv4 if the IPv6 port is closed, but not if `allow_from` refuses it there. And an ingress that
+/// `deny_from` closes for all of IPv4 must stay closed.
+fn admits_both_families(ingress: &IngressSpec) -> bool {
+    ClientNetworks::FAMILIES.into_iter().all(|family| {
+        ClientNetworks::may_leave_address(&[family], &[&ingress.allow_from], &[&ingress.deny_from])
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_host_without_dual_stack_keeps_ipv4() {
+        assert_eq!(replacement(ANY_IPV4, false), Some((ANY_IPV6, ANY_IPV4)));
+        assert_eq!(replacement(ANY_IPV6, false), None);
+    }
+}
