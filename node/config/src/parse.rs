@@ -238,6 +238,11 @@ impl Converter<'_> {
         if let Some(key) = keys.iter().find(|key| key.name == name) {
             return Some(&key.shape);
         }
+        // The search for a similar key is slow, and further errors are not listed.
+        if self.report.errors.len() > ERRORS_MAX {
+            self.report.incomplete = true;
+            return None;
+        }
         let known: Vec<&str> = keys.iter().map(|key| key.name).collect();
         // The quoted form of a name with unusual characters is far from all keys.
         let remedy = match nearest(&full_key("", name), known.iter().copied()) {
