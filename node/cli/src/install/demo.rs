@@ -11,10 +11,11 @@ use certs::{Access, Authority, Kind, NewFile, Request, Validity, write_new};
 use clap::Args;
 use http_body_util::Full;
 use mesh_agent::{Agent, AgentParts};
+use mesh_app::{Bound, Parts};
 use mesh_config::join::JoinFile;
 use mesh_config::{LogConfig, Settings, Sources};
 use mesh_io::message::shell_word;
-use mesh_proxy::{Phase, Proxy, ProxyParts};
+use mesh_proxy::{Phase, Proxy};
 use rand::Rng as _;
 use tokio::net::TcpStream;
 use tower_http::services::ServeDir;
@@ -36,9 +37,9 @@ const REQUEST_DEADLINE: Duration = Duration::from_secs(30);
 /// The size of the larger file, in bytes.
 const LARGE_FILE_BYTES: usize = 8 << 20;
 
-const PORTS_HINT: &str = "the demo needs the ports 8123 to 8126 (with --check it uses free ones)";
+const PORTS_HINT: &str = "the demo needs the ports 8123 to 8127 (with --check it uses free ones)";
 
-/// The sites of the first proxy. Browsers and curl resolve names below `localhost` themselves (RFC 6761, section 6.3).
+/// The sites of both proxies. Browsers and curl resolve names below `localhost` themselves (RFC 6761, section 6.3).
 const SITES: &str = r#"
 [[site]]
 name = "files.localhost"
@@ -95,8 +96,12 @@ pub fn run(args: &DemoArgs) -> Result<(), CliError> {
                 let _ = print(&format!("FAIL  {error:#}\n"));
             })
         } else {
-            print(&demo.instructions())?;
-            signals.next().await;
+            print(&demo.instructions().map_err(failed)?)?;
+            tokio::select! {
+                _ = signals.next() => {}
+                // The listener of the page also serves the admin API, which accepts `mesh drain`.
+                () = demo.nodes[0].drain_requested() => {}
+            }
             Ok(())
         };
         demo.stop().await;
@@ -110,7 +115,8 @@ struct Demo {
     identities: tempfile::TempDir,
     file_server: tokio::task::JoinHandle<()>,
     file_addr: SocketAddr,
-    proxies: [Proxy; 2],
+    /// The proxies. The first one serves the status page.
+    nodes: [Bound; 2],
     agent: Agent,
 }
 
@@ -143,11 +149,15 @@ impl Demo {
             )
         };
         let ingresses = ingress("http", 8123) + &ingress("sites", 8126) + SITES;
-        let first = start_proxy(dir, "proxy-1", &[], &ingresses).await?;
+        let admin = format!("[admin]\nlisten = '{}'\n", port(8127));
+        let first = start_proxy(dir, "proxy-1", &[], &(admin + &ingresses)).await?;
+        let first_addr = proxy_of(&first)?.quic_addr();
         // The second proxy joins the first. The agent connects only to the first, and is reachable
         // through both.
-        let addresses = vec![first.quic_addr().to_string()];
-        let second = start_proxy(dir, "proxy-2", &addresses, &ingress("http", 8124)).await?;
+        let addresses = vec![first_addr.to_string()];
+        // It serves the same sites, at a free port, because proxies that differ in access report a problem.
+        let ingresses = ingress("http", 8124) + &ingress("sites", 0) + SITES;
+        let second = start_proxy(dir, "proxy-2", &addresses, &ingresses).await?;
         let laptop = authority.issue(&Request::new(Kind::Agent, "laptop".parse()?, validity))?;
         let join = JoinFile::new(
             addresses,
@@ -160,13 +170,13 @@ impl Demo {
             content: join.to_text("")?.as_bytes(),
             access: Access::Private,
         }])?;
-        let agent = start_agent(dir, first.quic_addr(), file_addr)?;
+        let agent = start_agent(dir, first_addr, file_addr)?;
         let demo = Self {
             files,
             identities,
             file_server,
             file_addr,
-            proxies: [first, second],
+            nodes: [first, second],
             agent,
         };
 
@@ -178,7 +188,7 @@ impl Demo {
             );
         };
         result.context("the agent has stopped")?;
-        for proxy in &demo.proxies {
+        for proxy in demo.proxies()? {
             let mut phase = proxy.readiness();
             let ready = phase.wait_for(|phase| *phase == Phase::Serving);
             // The proxy also starts to serve when its join deadline has passed.
@@ -187,36 +197,39 @@ impl Demo {
         Ok(demo)
     }
 
+    fn proxies(&self) -> Result<[&Proxy; 2]> {
+        let [first, second] = &self.nodes;
+        Ok([proxy_of(first)?, proxy_of(second)?])
+    }
+
     fn url(&self, proxy: &Proxy, path: &str) -> String {
         let ingress = ingress(proxy);
         format!("http://{ingress}/client/foo/http/{}/{path}", self.file_addr)
     }
 
-    fn site_url(&self, label: &str, path: &str) -> String {
-        let port = self.proxies[0]
-            .ingress_addrs()
-            .last()
-            .map_or(0, SocketAddr::port);
-        format!("http://{label}.localhost:{port}/{path}")
-    }
-
     /// Describes the parts and the commands to try.
-    fn instructions(&self) -> String {
-        let [first, second] = &self.proxies;
-        let proxies: String = self
-            .proxies
+    fn instructions(&self) -> Result<String> {
+        let [first, second] = self.proxies()?;
+        let page = self.nodes[0]
+            .admin_addr()
+            .context("the proxy has no admin listener")?;
+        let proxies: String = [first, second]
             .iter()
             .map(|proxy| {
                 let (name, users, quic) = (proxy.name(), ingress(proxy), proxy.quic_addr());
                 format!("  {name}      users on http://{users}, agents on udp {quic}\n")
             })
             .collect();
-        format!(
+        Ok(format!(
             "The mesh of cluster demo.example.com, all in this process:\n\
              \n\
              {proxies}\
              \x20 agent foo    connected to {first_name} alone, may reach {files}\n\
              \x20 files        {dir} on http://{files}\n\
+             \n\
+             Watch the mesh on its status page, in a browser:\n\
+             \n\
+             \x20 http://{page}/\n\
              \n\
              Reach the file server through the agent by its host name, also in a browser:\n\
              \n\
@@ -245,8 +258,8 @@ impl Demo {
                 shell_word(std::env::current_exe().unwrap_or_else(|_| program::name().into())),
             proxy = first.quic_addr(),
             identity = shell_word(self.identities.path().join("demo.pem")),
-            site = self.site_url("files", ""),
-            shared = self.site_url("laptop", ""),
+            site = site_url(first, "files"),
+            shared = site_url(first, "laptop"),
             join = shell_word(self.identities.path().join("laptop.join")),
             first_name = first.name(),
             files = self.file_addr,
@@ -255,7 +268,7 @@ impl Demo {
             small = self.url(second, "hello.txt"),
             large = self.url(first, "large.bin"),
             refused = self.url(second, "").replace("/client/foo/", "/client/bar/"),
-        )
+        ))
     }
 
     /// Sends the requests that [`Demo::instructions`] shows, and some more.
@@ -273,8 +286,9 @@ impl Demo {
                 "GET {url}: {bytes} bytes, as in the file"
             ))?)
         };
-        download(self.site_url("files", ""), "index.html").await?;
-        for proxy in &self.proxies {
+        let proxies = self.proxies()?;
+        download(site_url(proxies[0], "files"), "index.html").await?;
+        for proxy in proxies {
             for file in ["hello.txt", "large.bin"] {
                 download(self.url(proxy, file), file).await?;
             }
@@ -295,13 +309,22 @@ impl Demo {
     }
 
     async fn stop(self) {
-        let [first, second] = self.proxies;
+        let [first, second] = self.nodes;
         self.agent.shutdown().await;
         first.shutdown().await;
         second.shutdown().await;
         self.file_server.abort();
         let _ = self.file_server.await;
     }
+}
+
+fn proxy_of(node: &Bound) -> Result<&Proxy> {
+    node.proxy().context("the node is not a proxy")
+}
+
+fn site_url(proxy: &Proxy, label: &str) -> String {
+    let port = proxy.ingress_addrs().last().map_or(0, SocketAddr::port);
+    format!("http://{label}.localhost:{port}/")
 }
 
 fn ingress(proxy: &Proxy) -> String {
@@ -326,7 +349,7 @@ async fn start_proxy(
     name: &str,
     peers: &[String],
     sections: &str,
-) -> Result<Proxy> {
+) -> Result<Bound> {
     let config = format!(
         r#"role = "proxy"
         quic = {{ listen = "127.0.0.1:0" }}
@@ -334,7 +357,7 @@ async fn start_proxy(
         {sections}{GRANTS}"#
     );
     let settings = load(identities, name, &config)?;
-    Proxy::from_settings(settings, ProxyParts::new())
+    mesh_app::start(settings, Parts::current())
         .await
         .map_err(|error| anyhow!("{error}; {PORTS_HINT}"))
 }
