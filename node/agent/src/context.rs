@@ -1,6 +1,6 @@
 //! Joins the parts of an agent, and applies reloads to them.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use mesh_config::{AgentSpec, AuthFiles, DenyList, Reloaded};
 use mesh_develop::DevelopContext;
@@ -25,6 +25,8 @@ pub struct AgentContext {
     pub(super) develop: Arc<DevelopContext>,
     pub(super) pool: Arc<PoolContext>,
     pub(super) started: Instant,
+    /// When the shutdown began.
+    pub(super) leaving_since: OnceLock<Instant>,
     pub renewals: RenewalHistory,
     pub last_reload: LastReload,
 }
@@ -56,6 +58,7 @@ impl AgentContext {
             develop,
             pool,
             started: Instant::now(),
+            leaving_since: OnceLock::new(),
             renewals,
             last_reload: LastReload::default(),
         })

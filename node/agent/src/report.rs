@@ -11,6 +11,7 @@ use mesh_link::denied::{self, Denials};
 use mesh_link::observe::problems::{dropped_log_lines, expiring_certificates, slow_readers};
 use mesh_proto::pool::Failover;
 use mesh_proto::transport_selection::PacketTransport;
+use tokio::time::Instant;
 
 use crate::context::AgentContext;
 use crate::serve::health;
@@ -59,19 +60,14 @@ impl AgentReporter {
         let common = &config.common;
         let counts = context.pool.state.counts();
         let connections = context.pool.connections.all();
+        let (state, state_since) = self.state();
         StatusFields {
             role: "agent".into(),
             name: common.name.to_string(),
             cluster: common.cluster.to_string(),
             version: env!("CARGO_PKG_VERSION").into(),
-            state: if self.is_leaving() {
-                "leaving"
-            } else if *context.pool.connections.count().borrow() > 0 {
-                "connected"
-            } else {
-                "connecting"
-            }
-            .into(),
+            state: state.into(),
+            state_seconds: Some(state_since.elapsed().as_secs_f64()),
             uptime_seconds: context.started.elapsed().as_secs_f64(),
             config_loads: Some(context.pool.node_metrics.config_loads()),
             problems: self.problems(),
@@ -161,6 +157,16 @@ impl AgentReporter {
             context.pool.clock.unix_time(),
         ));
         problems
+    }
+
+    /// Returns the name of the agent's state, and when that state began.
+    fn state(&self) -> (&'static str, Instant) {
+        let connections = &self.context.pool.connections;
+        match (self.context.leaving_since.get(), connections.up_since()) {
+            (Some(since), _) => ("leaving", *since),
+            (None, Some(since)) => ("connected", since),
+            (None, None) => ("connecting", connections.down_since()),
+        }
     }
 
     fn is_leaving(&self) -> bool {

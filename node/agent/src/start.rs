@@ -261,7 +261,7 @@ impl Agent {
         let deadline = self
             .drain_deadline
             .unwrap_or(self.context.config().common.drain_deadline);
-        let since = Instant::now();
+        let since = *self.context.leaving_since.get_or_init(Instant::now);
         let until = since + deadline;
         tracing::info!(target: LOG_TARGET, ?deadline, "leaving");
         let until_unix = pool.clock.unix_seconds() + deadline.as_secs();

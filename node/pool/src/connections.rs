@@ -45,6 +45,8 @@ struct Inner {
     by_proxy: ConnectionMap<NodeName, ProxyConnectionHandle>,
     /// When the count last fell to zero, or else when the pool was created.
     down_since: Instant,
+    /// When the count last rose from zero, or else when the pool was created.
+    up_since: Instant,
 }
 
 impl ProxyConnections {
@@ -53,6 +55,7 @@ impl ProxyConnections {
             inner: Mutex::new(Inner {
                 by_proxy: ConnectionMap::default(),
                 down_since: Instant::now(),
+                up_since: Instant::now(),
             }),
             count: watch::Sender::new(0),
         }
@@ -77,7 +80,12 @@ impl ProxyConnections {
             clones: CloneReport::default(),
         });
         self.lock().by_proxy.insert(proxy, connection.clone());
-        self.count.send_modify(|count| *count += 1);
+        self.count.send_modify(|count| {
+            if *count == 0 {
+                self.lock().up_since = Instant::now();
+            }
+            *count += 1;
+        });
         connection
     }
 
@@ -106,8 +114,14 @@ impl ProxyConnections {
         self.count.subscribe()
     }
 
+    /// Returns since when there has been a counted connection, if there is one now.
+    pub fn up_since(&self) -> Option<Instant> {
+        let is_up = *self.count.borrow() > 0;
+        is_up.then(|| self.lock().up_since)
+    }
+
     /// Returns when the last counted connection ended, or the agent started.
-    pub(super) fn down_since(&self) -> Instant {
+    pub fn down_since(&self) -> Instant {
         self.lock().down_since
     }
 

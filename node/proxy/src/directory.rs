@@ -125,23 +125,30 @@ impl AgentDirectory {
     }
 
     /// Removes all routes of the peer `owner`, and records a disconnect for each agent that only this peer held.
-    pub(super) fn forget_routes(&self, owner: &NodeName) {
+    /// Nothing has arrived from the peer for the time `quiet`.
+    pub(super) fn forget_routes(&self, owner: &NodeName, quiet: Duration) {
         let orphaned = self.agent_routes.only_at(owner);
         self.agent_routes.forget(owner);
         self.cluster_routes.forget(owner);
         for agent in orphaned {
             self.changes.notify(&agent);
-            self.lost_at_peer(&agent, owner, DisconnectCause::WithPeer);
+            self.lost_at_peer(&agent, owner, DisconnectCause::WithPeer, quiet);
         }
     }
 
     /// Records the disconnect of an agent from a peer, unless it is connected elsewhere. Nothing is recorded for the
     /// name of another cluster.
-    pub(super) fn lost_at_peer(&self, agent: &AgentName, peer: &NodeName, cause: DisconnectCause) {
+    pub(super) fn lost_at_peer(
+        &self,
+        agent: &AgentName,
+        peer: &NodeName,
+        cause: DisconnectCause,
+        quiet: Duration,
+    ) {
         if let Some(name) = agent.node()
             && !self.is_connected(agent)
         {
-            self.absent.lost(name, peer, cause);
+            self.absent.lost(name, peer, cause, quiet);
         }
     }
 

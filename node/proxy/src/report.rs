@@ -124,7 +124,7 @@ impl ProxyReporter {
             .filter(|connection| !connection.is_replaced());
         let agents: BTreeSet<_> = in_use.map(|connection| &connection.agent).collect();
         let members = self.membership.members();
-        let phase = self.lifecycle.phase();
+        let (phase, phase_age) = self.lifecycle.phase_with_age();
         let missing = self.missing_agents();
         let (ingresses, tunnels) = (self.ingress_addrs.now(), self.tunnels.as_deref());
         StatusFields {
@@ -139,6 +139,7 @@ impl ProxyReporter {
                 Phase::Draining => "draining",
             }
             .into(),
+            state_seconds: Some(phase_age.as_secs_f64()),
             uptime_seconds: self.lifecycle.started.elapsed().as_secs_f64(),
             config_loads: Some(self.env.node_metrics.config_loads()),
             problems: self.problems_among(&members, &missing),

@@ -93,6 +93,8 @@ struct Summary {
     refusals: Vec<RefusedDials>,
     /// Whether there are more agents than a snapshot can have.
     agents_cut: bool,
+    /// The time with which `last_seen` of the agents is compared, in Unix seconds.
+    agents_time: i64,
     /// All proxies together, if there are several.
     mesh: Option<MeshOverview>,
 }
@@ -162,6 +164,7 @@ impl Summary {
             tunnels: None,
             refusals: Vec::new(),
             agents_cut: false,
+            agents_time: 0,
             mesh: None,
         };
         let mut agents = BTreeMap::new();
@@ -179,6 +182,7 @@ impl Summary {
             }
             let fleet = proxy.fleet();
             summary.agents_cut = fleet.is_cut;
+            summary.agents_time = fleet.time;
             agents = fleet.agents;
         }
         (summary, agents)

@@ -86,7 +86,15 @@ fn text(list: &AccessList) -> String {
         true => "",
         false => "DIFFERS",
     };
-    let mut text = match list.rows.is_empty() {
+    let mut text = String::new();
+    if let Some(agent) = &list.unknown_agent {
+        let line = format!(
+            "no agent {} is known: check the name with `mesh agents`; this would apply to a new agent of that name:",
+            escape::line(agent)
+        );
+        let _ = writeln!(text, "{}", Tone::Warning.paint(&line));
+    }
+    text += &match list.rows.is_empty() {
         true => format!(
             "no rule permits such access at {}\n",
             names(&list.coverage.answered, &list.coverage)

@@ -186,19 +186,20 @@ fn summary(status: &Status) -> String {
 }
 
 fn headline(status: &Status, problems: usize, is_complete: bool) -> String {
+    let is_ready = matches!(status.state.as_str(), "serving" | "connected");
     let summary = match problem_count(problems) {
         Some(count) => Tone::Bad.paint(&count),
+        None if !is_ready => Tone::Warning.paint("not ready"),
         None if is_complete => Tone::Good.paint("ok"),
         None => Tone::Warning.paint("incomplete"),
     };
+    let duration = match status.state_seconds {
+        Some(seconds) => format!("for {}", span(seconds)),
+        None => format!("started {} ago", span(status.uptime_seconds)),
+    };
     format!(
-        "{summary}: {} {} of {} is {}, for {}, version {}\n",
-        status.role,
-        status.name,
-        status.cluster,
-        status.state,
-        span(status.uptime_seconds),
-        status.version
+        "{summary}: {} {} of {} is {}, {duration}, version {}\n",
+        status.role, status.name, status.cluster, status.state, status.version
     )
 }
 

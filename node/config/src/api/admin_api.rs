@@ -65,6 +65,9 @@ built_from! {
         /// `joining`, `serving`, `notice` or `draining` for a proxy; `connected`, `connecting` or `leaving` for an
         /// agent.
         pub state: String,
+        /// The time since the node entered this state. Versions up to 0.6.0 do not report it.
+        #[serde(skip_serializing_if = "Option::is_none", default)]
+        pub state_seconds: Option<f64>,
         /// The time since the node started.
         pub uptime_seconds: f64,
         /// How often the node has accepted its config, including at its start. Version 0.4.0 does not report it.

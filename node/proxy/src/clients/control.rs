@@ -174,9 +174,12 @@ impl AgentServer {
         } else {
             reason
         };
-        self.directory
-            .absent
-            .ended(&self.settings.name, &connection, cause);
+        // An agent that leaves a replaced connection continues on another one, whose end is the one to record.
+        if cause != DisconnectReason::Left || !connection.is_replaced() {
+            self.directory
+                .absent
+                .ended(&self.settings.name, &connection, cause);
+        }
         drop(registration);
         self.directory.changes.notify(&agent);
         log_disconnect(&connection, reason);

@@ -13,6 +13,7 @@ use mesh_link::quic::StreamError;
 use mesh_proto::drain::Stop;
 use mesh_proto::target::IpProtocol;
 use mesh_proto::wire::{Draining, ProxyFrame};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -82,6 +83,8 @@ pub(crate) struct Lifecycle {
     /// The phase has become [`Phase::Draining`]. Unlike `phase`, this wakes the agents' connections in a fixed order.
     pub(crate) drain_begun: Changes,
     phase: watch::Sender<Phase>,
+    /// When the current phase began. Only changed under the write lock of `phase`.
+    phase_since: Mutex<Instant>,
     closure: watch::Sender<Option<Closure>>,
     /// Only changed under the write lock of `phase`.
     is_joined: AtomicBool,
@@ -100,6 +103,7 @@ impl Lifecycle {
             drain_rounds: Changes::default(),
             drain_begun: Changes::default(),
             phase: watch::Sender::new(Phase::before_drain(is_joined)),
+            phase_since: Mutex::new(Instant::now()),
             closure: watch::Sender::new(None),
             is_joined: AtomicBool::new(is_joined),
             is_only_proxy: AtomicBool::new(false),
@@ -109,6 +113,12 @@ impl Lifecycle {
 
     pub(crate) fn phase(&self) -> Phase {
         *self.phase.borrow()
+    }
+
+    /// Returns the phase, and how long it has lasted.
+    pub(crate) fn phase_with_age(&self) -> (Phase, Duration) {
+        let phase = self.phase.borrow();
+        (*phase, self.phase_since.lock().elapsed())
     }
 
     /// Subscribes to changes of the phase.
@@ -163,8 +173,16 @@ impl Lifecycle {
     }
 
     fn update(&self, phase: &mut Phase) -> bool {
-        let next = self.phase_before_drain();
-        !phase.is_leaving() && std::mem::replace(phase, next) != next
+        !phase.is_leaving() && self.enter(phase, self.phase_before_drain())
+    }
+
+    /// Makes each change of the phase. Returns whether `next` is another one.
+    fn enter(&self, phase: &mut Phase, next: Phase) -> bool {
+        let is_changed = std::mem::replace(phase, next) != next;
+        if is_changed {
+            *self.phase_since.lock() = Instant::now();
+        }
+        is_changed
     }
 
     fn phase_before_drain(&self) -> Phase {
@@ -196,19 +214,20 @@ impl Lifecycle {
 
     pub(crate) fn begin_notice(&self, is_only_proxy: bool) {
         self.is_only_proxy.store(is_only_proxy, Ordering::Release);
-        self.phase.send_replace(Phase::Notice);
+        self.phase
+            .send_if_modified(|phase| self.enter(phase, Phase::Notice));
     }
 
     pub(crate) fn cancel_notice(&self) {
-        self.phase.send_modify(|phase| {
-            *phase = self.phase_before_drain();
-        });
+        self.phase
+            .send_if_modified(|phase| self.enter(phase, self.phase_before_drain()));
         self.gate.release();
     }
 
     pub(crate) fn begin_drain(&self, until: Instant, stop: Stop) {
         self.drain_until.get_or_init(|| until);
-        self.phase.send_replace(Phase::Draining);
+        self.phase
+            .send_if_modified(|phase| self.enter(phase, Phase::Draining));
         self.drain_begun.notify();
         self.gate.release();
         if stop == Stop::Alone {

@@ -11,7 +11,7 @@ pub(crate) mod file;
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
-use std::ops::Bound;
+use std::ops::{Bound, Range};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -96,14 +96,22 @@ impl AbsentAgents {
         if let Some(agent) = connection.agent.node() {
             let end = self
                 .record(DisconnectCause::Connection(reason), own)
+                .after_quiet(connection.quic.quiet_for())
                 .with_connection(connection);
             insert(&mut self.disconnects.lock(), agent, end);
             self.changes.notify();
         }
     }
 
-    /// Records that an agent has disconnected from the peer `proxy`, and is now connected to no proxy.
-    pub(crate) fn lost(&self, agent: NodeName, proxy: &NodeName, cause: DisconnectCause) {
+    /// Records that an agent has disconnected from the peer `proxy`, and is now connected to no proxy. `quiet` is
+    /// the time for which the agent is known to have been silent.
+    pub(crate) fn lost(
+        &self,
+        agent: NodeName,
+        proxy: &NodeName,
+        cause: DisconnectCause,
+        quiet: Duration,
+    ) {
         let mut disconnects = self.disconnects.lock();
         // An agent that stops leaves all its proxies. Peers report that a little later and with less detail, so their
         // report must not replace a recent record of a connection here.
@@ -111,7 +119,11 @@ impl AbsentAgents {
             .get(&agent)
             .is_some_and(|end| end.connection.is_some() && end.is_within(LATE_REPORT_WINDOW));
         if !is_known {
-            insert(&mut disconnects, agent, self.record(cause, proxy));
+            insert(
+                &mut disconnects,
+                agent,
+                self.record(cause, proxy).after_quiet(quiet),
+            );
         }
         self.changes.notify();
     }
@@ -147,6 +159,12 @@ impl AbsentAgents {
     /// The agents whose last record is an attempt with an expired certificate at this process, at most `age` ago.
     pub(crate) fn recently_expired(&self, age: Duration) -> Vec<NodeName> {
         self.names(&|end| end.cause == DisconnectCause::Expired && end.is_within(age))
+    }
+
+    /// The agents whose last record is [a loss](Disconnect::is_loss), and that have been unseen for a time in `range`.
+    pub(crate) fn lost_between(&self, range: Range<Duration>) -> Vec<NodeName> {
+        let now = self.clock.unix_time();
+        self.names(&|end| end.is_loss() && range.contains(&end.unseen_for(now)))
     }
 
     /// Forgets the last disconnect of an agent, for an operator. Returns `false` if none was remembered.

@@ -404,7 +404,9 @@ fn handle_output(driver: &GossipDriver, orphaned: &mut Vec<(NodeName, Instant)>)
     orphaned.retain(|(name, at)| {
         let is_back = membership.state(name).is_some_and(is_active);
         if !is_back && *at <= now {
-            driver.directory.forget_routes(name);
+            driver
+                .directory
+                .forget_routes(name, driver.links.quiet_for(name));
         }
         !is_back && *at > now
     });
@@ -435,7 +437,9 @@ fn handle_event(
         }
         Event::Removed(name) => {
             tracing::debug!(target: LOG_TARGET, peer = %name, "removed a proxy that had left or was down");
-            driver.directory.forget_routes(&name);
+            driver
+                .directory
+                .forget_routes(&name, driver.links.quiet_for(&name));
             true
         }
         Event::Head { .. } => {

@@ -44,6 +44,9 @@ use super::silent_agents::SilentAgents;
 
 const LOG_TARGET: &str = "node::proxy::peers::links";
 
+/// How long the last packet of an ended connection is remembered. Gossip declares its peer down much sooner.
+const LAST_PACKET_AGE_MAX: Duration = Duration::from_secs(2 * 3600);
+
 /// The maximum number of peers and addresses whose last failure is remembered.
 const FAILURES_MAX: usize = 256;
 
@@ -183,6 +186,8 @@ pub(crate) struct PeerLinks {
     next_number: AtomicU64,
     /// The last failure by peer name or by configured address.
     failures: Mutex<BTreeMap<String, (String, Instant)>>,
+    /// When the last packet arrived on the ended connections to each peer.
+    last_packets: Mutex<BTreeMap<NodeName, Instant>>,
     /// Changes when a connection joins, ends, falls silent or answers again, or its peer sends another list.
     version: Changes,
     /// Peers with a connection.
@@ -197,6 +202,7 @@ impl PeerLinks {
             by_name: Mutex::default(),
             next_number: AtomicU64::new(1),
             failures: Mutex::default(),
+            last_packets: Mutex::default(),
             version: Changes::default(),
             connected,
         }
@@ -315,6 +321,22 @@ impl PeerLinks {
         best(self.lock().get(name))
     }
 
+    /// The time since the last packet from a peer. Zero if this proxy knows of none.
+    pub(crate) fn quiet_for(&self, name: &NodeName) -> Duration {
+        let links = self.of(name);
+        let on_ended = self.last_packets.lock().get(name).map(Instant::elapsed);
+        let on_listed = links.iter().map(|link| link.connection.quiet_for());
+        on_listed.chain(on_ended).min().unwrap_or_default()
+    }
+
+    /// Keeps the result of [`Self::quiet_for`] when a connection to the peer is removed.
+    fn record_last_packet(&self, name: &NodeName) {
+        let arrived = Instant::now().checked_sub(self.quiet_for(name));
+        let mut last_packets = self.last_packets.lock();
+        last_packets.retain(|_, arrived| arrived.elapsed() < LAST_PACKET_AGE_MAX);
+        last_packets.extend(arrived.map(|arrived| (name.clone(), arrived)));
+    }
+
     /// Like [`Self::best`], unless that connection is silent.
     pub(crate) fn answering(&self, name: &NodeName) -> Option<Arc<PeerLink>> {
         self.best(name).filter(|link| !link.connection.is_silent())
@@ -425,6 +447,7 @@ impl LinkGuard<'_> {
 
 impl Drop for LinkGuard<'_> {
     fn drop(&mut self) {
+        self.links.record_last_packet(&self.link.name);
         let mut by_name = self.links.lock();
         by_name.remove(&self.link.name, &self.link);
         self.links.connected.set(gauge_value(by_name.name_count()));

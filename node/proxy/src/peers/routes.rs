@@ -239,8 +239,12 @@ impl Peers {
             // agent that leaves.
             for agent in removed_agents {
                 self.directory.changes.notify(&agent);
-                self.directory
-                    .lost_at_peer(&agent, &link.name, DisconnectCause::AtPeer);
+                self.directory.lost_at_peer(
+                    &agent,
+                    &link.name,
+                    DisconnectCause::AtPeer,
+                    Duration::ZERO,
+                );
             }
 
             if let Some(applied) = applied {

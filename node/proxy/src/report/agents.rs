@@ -199,7 +199,7 @@ impl ProxyReporter {
                 connected: counts.map(|(_, connected)| connected),
                 end: end.as_ref().map(|end| report(end, now)),
                 problems: problems.unwrap_or_default(),
-                last_seen: end.as_ref().map(|end| certs::format_utc(end.seen)),
+                last_seen: end.as_ref().map(|end| certs::format_utc(end.last_seen())),
                 last_certificate: certificate_end.map(|not_after| Expiry::new(not_after, now)),
                 host: connections
                     .first()
@@ -215,7 +215,7 @@ impl ProxyReporter {
 fn report(end: &Disconnect, now: i64) -> AgentEnd {
     let former = end.connection.as_ref();
     AgentEnd {
-        ago_seconds: end.age(now).as_secs_f64(),
+        ago_seconds: end.unseen_for(now).as_secs_f64(),
         proxy: end.proxy.to_string(),
         reason: end.cause.as_str().into(),
         why: why(end),

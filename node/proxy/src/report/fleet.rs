@@ -23,6 +23,8 @@ pub struct Fleet {
     pub agents: BTreeMap<String, FleetAgent>,
     /// Whether agents were left out.
     pub is_cut: bool,
+    /// The time of this report by the proxy's clock, in Unix seconds. The clock of a browser may differ.
+    pub time: i64,
 }
 
 impl Fleet {
@@ -61,7 +63,10 @@ impl ProxyReporter {
     pub fn fleet(&self) -> Fleet {
         let config = self.settings.config();
         let own = &config.common.name;
-        let mut fleet = Fleet::default();
+        let mut fleet = Fleet {
+            time: self.env.clock.unix_time(),
+            ..Fleet::default()
+        };
         // Oldest first, by name.
         let connections = self.directory.connections.all();
         for connection in &connections {
@@ -155,13 +160,10 @@ impl ProxyReporter {
                 desired: None,
                 connected: 0,
                 transport: None,
-                since: end
-                    .as_ref()
-                    .and_then(|end| end.at)
-                    .map(|at| self.second_of(at)),
+                since: None,
                 reason: end.as_ref().map(|end| end.cause.as_str().to_owned()),
                 why: end.as_ref().map(why),
-                last_seen: end.as_ref().map(|end| certs::format_utc(end.seen)),
+                last_seen: end.as_ref().map(|end| certs::format_utc(end.last_seen())),
                 problems: Vec::new(),
                 expected: expected.contains(name),
             }

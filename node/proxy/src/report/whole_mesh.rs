@@ -3,6 +3,7 @@
 mod access_list;
 mod agent_problems;
 mod agents;
+mod lost_agents;
 mod offline;
 mod overview;
 mod sites;

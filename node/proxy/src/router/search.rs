@@ -480,5 +480,5 @@ fn last_seen(router: &Router, agent: &AgentName, request: &DialRequest) -> Optio
         return None;
     }
     let end = router.directory.absent.last_disconnect(&agent.node()?)?;
-    Some(certs::format_utc(end.seen))
+    Some(certs::format_utc(end.last_seen()))
 }

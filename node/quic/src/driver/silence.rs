@@ -233,6 +233,13 @@ impl Connection {
         self.shared().lock().silence.is_silent
     }
 
+    /// Returns the time since the last packet arrived.
+    #[must_use]
+    pub fn quiet_for(&self) -> Duration {
+        let last_received = self.shared().lock().last_received;
+        self.shared().now().saturating_duration_since(last_received)
+    }
+
     /// Completes when [`Self::is_silent`] has this value. Cancel safe.
     pub async fn until_silence_is(&self, is_silent: bool) {
         loop {

@@ -6,7 +6,7 @@ use mesh_config::api::admin_api::MeshStatus;
 
 use super::{details, headline, problem_count};
 use crate::operate::scope::{indented, missing_text, names};
-use crate::terminal::table::{Tone, bytes, span, toned_table};
+use crate::terminal::table::{Tone, bytes, or_dash, span, toned_table};
 
 /// The most problems that the text lists.
 const PROBLEMS_MAX: usize = 50;
@@ -54,7 +54,7 @@ fn proxies_text(mesh: &MeshStatus) -> String {
         let row = [
             proxy.name.clone(),
             proxy.state.clone(),
-            span(proxy.uptime_seconds),
+            or_dash(proxy.state_seconds.map(span)),
             proxy.version.clone(),
             proxy.problems.to_string(),
             proxy.agents.to_string(),

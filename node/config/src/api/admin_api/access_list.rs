@@ -28,6 +28,10 @@ pub struct AccessList {
     pub rows: Vec<AccessRow>,
     /// What the rows do not show.
     pub notes: Vec<AccessNote>,
+    /// The agent of the query, if the queried proxy knows none of that name. The rows then show what would apply to an
+    /// agent that connects under it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unknown_agent: Option<String>,
     /// Which proxies have answered. One whose rows were truncated is also missing, with the reason `too_large`.
     pub coverage: Coverage,
 }

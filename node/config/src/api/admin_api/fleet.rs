@@ -29,8 +29,7 @@ built_from! {
         /// `udp` or `websocket`, if the agent is connected to the reporting proxy.
         #[serde(skip_serializing_if = "Option::is_none", default)]
         pub transport: Option<String>,
-        /// When the agent connected to the reporting proxy, or when it was lost, in seconds since the start of this
-        /// proxy.
+        /// When the agent connected to the reporting proxy, in seconds since the start of this proxy.
         #[serde(skip_serializing_if = "Option::is_none", default)]
         pub since: Option<u64>,
         /// Why an agent that is gone was lost, as in [`AgentEnd::reason`](super::AgentEnd::reason).
@@ -39,7 +38,7 @@ built_from! {
         /// The reason as a text.
         #[serde(skip_serializing_if = "Option::is_none", default)]
         pub why: Option<String>,
-        /// When an agent that is gone was last seen, in UTC. It has no `since` if that was before this proxy's start.
+        /// When an agent that is gone was last seen, in UTC.
         #[serde(skip_serializing_if = "Option::is_none", default)]
         pub last_seen: Option<String>,
         /// The kinds of the problems that the agent reports to the reporting proxy.

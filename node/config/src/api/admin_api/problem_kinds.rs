@@ -134,6 +134,8 @@ kinds! {
     RenewalUnsaved = "renewal_unsaved", Agent;
     /// Agents report problems to their proxies.
     AgentProblems = "agent_problems", Mesh;
+    /// Agents were lost in the last day without a clean shutdown, and have not returned.
+    AgentsLost = "agents_lost", Mesh;
     /// A proxy has more problems than it lists.
     Other = "other", Mesh;
 }

@@ -37,6 +37,10 @@ pub struct SiteEntry {
     pub path: Option<String>,
     /// Whether it works.
     pub state: SiteState,
+    /// Whether the state is `ok` although no recent request or connection has tested it. The list of the whole mesh
+    /// omits this field.
+    #[serde(skip_serializing_if = "std::ops::Not::not", default)]
+    pub is_untested: bool,
     /// The agent or the pattern in the config. Empty for a redirect.
     pub agent: String,
     /// The standby agent or the pattern in the config.
@@ -79,8 +83,17 @@ pub enum SiteState {
     Degraded,
     /// The proxy knows of no fault.
     Ok,
-    /// The proxy does not monitor it, or has not sampled it yet.
+    /// The proxy does not monitor it, or has not sampled it yet. For the whole mesh also: it does not work at another
+    /// proxy, and no recent request has tested it at this one.
     Unknown,
+}
+
+impl SiteState {
+    /// Whether the fault can be that of the agent or the target, and thus concern the clients of all proxies.
+    #[must_use]
+    pub fn may_concern_all_proxies(self) -> bool {
+        matches!(self, Self::Unavailable | Self::Failing)
+    }
 }
 
 /// Which clients a proxy admits to a site or a port, through all its ingresses.

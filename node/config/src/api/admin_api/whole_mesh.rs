@@ -77,6 +77,9 @@ pub struct ProxySummary {
     pub name: String,
     /// `joining`, `serving`, `notice` or `draining`.
     pub state: String,
+    /// The time since the proxy entered this state. Versions up to 0.6.0 do not report it.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub state_seconds: Option<f64>,
     /// The version of the program.
     pub version: String,
     /// The time since the proxy started.

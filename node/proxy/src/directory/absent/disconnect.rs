@@ -81,8 +81,12 @@ impl From<String> for DisconnectCause {
 /// The last disconnect of an agent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Disconnect {
-    /// When the agent was last seen, in Unix seconds.
+    /// When the proxy noticed the disconnect, in Unix seconds. Proxies notice a timeout at about the same time, so
+    /// their records are compared by this field. Reports show [`Self::last_seen`].
     pub(crate) seen: i64,
+    /// How long nothing had arrived from the agent by then, in whole seconds.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub(crate) quiet_seconds: u32,
     /// The same time on the monotonic clock, if this process has made the record.
     #[serde(skip)]
     pub(crate) at: Option<Instant>,
@@ -112,16 +116,29 @@ pub(crate) struct EndedConnection {
     pub(crate) problems: Vec<String>,
 }
 
+fn is_zero(number: &u32) -> bool {
+    *number == 0
+}
+
 impl Disconnect {
     pub(super) fn new(cause: DisconnectCause, proxy: &NodeName, now: i64) -> Self {
         Self {
             seen: now,
+            quiet_seconds: 0,
             at: Some(Instant::now()),
             cause,
             proxy: proxy.clone(),
             certificate_end: None,
             connection: None,
             is_share: false,
+        }
+    }
+
+    /// Records that nothing has arrived from the agent for this time.
+    pub(super) fn after_quiet(self, quiet: Duration) -> Self {
+        Self {
+            quiet_seconds: u32::try_from(quiet.as_secs()).unwrap_or(u32::MAX),
+            ..self
         }
     }
 
@@ -132,6 +149,7 @@ impl Disconnect {
             .problems()
             .kinds()
             .filter(|kind| *kind != AgentProblem::SignerUnreachable);
+        let lasted = connection.since.elapsed().saturating_sub(self.quiet());
         Self {
             certificate_end: connection
                 .certificate_lifetime()
@@ -140,7 +158,7 @@ impl Disconnect {
                 remote: connection.remote,
                 version: connection.version.clone(),
                 host: connection.host.clone(),
-                lasted_ms: mesh_io::clock::whole_ms(connection.since.elapsed()),
+                lasted_ms: mesh_io::clock::whole_ms(lasted),
                 problems: problems.collect::<AgentProblems>().names(),
             }),
             is_share: connection.is_share,
@@ -153,6 +171,31 @@ impl Disconnect {
         let by_clock = u64::try_from(now.saturating_sub(self.seen)).unwrap_or(0);
         self.at
             .map_or(Duration::from_secs(by_clock), |at| at.elapsed())
+    }
+
+    /// When the agent was last seen, in Unix seconds.
+    pub(crate) fn last_seen(&self) -> i64 {
+        self.seen.saturating_sub(self.quiet_seconds.into())
+    }
+
+    /// The time since the agent was last seen. `now` is as for [`Self::age`].
+    pub(crate) fn unseen_for(&self, now: i64) -> Duration {
+        self.age(now).saturating_add(self.quiet())
+    }
+
+    fn quiet(&self) -> Duration {
+        Duration::from_secs(self.quiet_seconds.into())
+    }
+
+    /// Whether the agent was lost. It was not if its owner has stopped it, or if its certificate is revoked or expired.
+    pub(super) fn is_loss(&self) -> bool {
+        let is_expected_end = matches!(
+            self.cause,
+            DisconnectCause::Connection(DisconnectReason::Left | DisconnectReason::Untrusted)
+                | DisconnectCause::Expired
+                | DisconnectCause::Forgotten
+        );
+        !is_expected_end && !self.is_share
     }
 
     /// Whether this process has made the record less than `age` ago.
@@ -191,6 +234,7 @@ impl Disconnect {
         {
             Self {
                 seen: later.seen,
+                quiet_seconds: later.quiet_seconds,
                 ..earlier
             }
         } else if (only_earlier_has_details || earlier.is_forgotten()) && gap < LATE_REPORT_WINDOW {

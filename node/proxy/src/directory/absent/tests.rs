@@ -64,11 +64,11 @@ fn pods_and_shares_do_not_displace_machines() {
 async fn late_reports_of_peers_are_ignored() {
     let agents = with([(name("a1"), detailed(TIMED_OUT, 0))].into());
     let cause = || agents.last_disconnect(&name("a1")).unwrap().cause;
-    agents.lost(name("a1"), &name("p2"), AtPeer);
+    agents.lost(name("a1"), &name("p2"), AtPeer, Duration::ZERO);
     assert_eq!(cause(), TIMED_OUT);
     // After this time, the report is about another connection.
     tokio::time::sleep(LATE_REPORT_WINDOW).await;
-    agents.lost(name("a1"), &name("p2"), AtPeer);
+    agents.lost(name("a1"), &name("p2"), AtPeer, Duration::ZERO);
     assert_eq!(cause(), AtPeer);
     agents.connected(&AgentName::from(name("a1")));
     assert!(agents.last_disconnect(&name("a1")).is_none());

@@ -16,7 +16,7 @@ pub(super) const ANYONE: &str = "anyone";
 /// The parsed query.
 pub(in crate::report) struct AccessFilter {
     who: Who,
-    pub(super) agent: Option<AgentRef>,
+    pub(in crate::report) agent: Option<AgentRef>,
     pub(super) site: Option<Selection>,
 }
 

@@ -88,10 +88,12 @@ impl<'a> Catalog<'a> {
     pub(super) fn site(&self, site: &Site, health: Option<&SiteHealth>) -> SiteEntry {
         let (access, certificate) = (self.site_access(site), self.site_tls(site));
         let health = health.filter(|it| it.destination == site.destination());
+        let state = state(health, &access, certificate.as_ref());
         SiteEntry {
             name: site.name.clone(),
             path: Some(site.path.clone()),
-            state: state(health, &access, certificate.as_ref()),
+            state,
+            is_untested: is_untested(state, health),
             agent: site.agent_text().unwrap_or_default(),
             standby: site.standby.as_ref().map(ToString::to_string),
             standby_state: standby_state(health),
@@ -125,10 +127,12 @@ impl<'a> Catalog<'a> {
         let access = self.port_access(ingress);
         let certificate = self.port_tls(ingress.spec);
         let health = health.filter(|it| it.destination == ports.destination());
+        let state = state(health, &access, certificate.as_ref());
         SiteEntry {
             name: ingress.name.to_string(),
             path: None,
-            state: state(health, &access, certificate.as_ref()),
+            state,
+            is_untested: is_untested(state, health),
             agent: ports.agents.to_string(),
             standby: ports.choice().standby.map(ToString::to_string),
             standby_state: standby_state(health),
@@ -140,6 +144,10 @@ impl<'a> Catalog<'a> {
             certificate,
         }
     }
+}
+
+fn is_untested(state: SiteState, health: Option<&SiteHealth>) -> bool {
+    state == SiteState::Ok && health.is_some_and(|health| health.recent.requests() == 0)
 }
 
 fn standby_state(health: Option<&SiteHealth>) -> Option<String> {

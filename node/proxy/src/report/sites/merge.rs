@@ -1,6 +1,6 @@
 //! Combines the sites of several proxies for the page.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use mesh_config::api::admin_api::SiteState;
 
@@ -9,15 +9,31 @@ use crate::report::whole_mesh::add_name;
 
 impl SitesReport {
     /// Makes one row of a site for the proxies at which it has the same destination, state and access.
+    ///
+    /// A site that does not work at one proxy is `unknown` at those where no recent request has tested it.
     pub(in crate::report) fn merge<'a>(parts: impl Iterator<Item = (&'a str, &'a Self)>) -> Self {
+        let parts: Vec<_> = parts.collect();
+        let broken: BTreeSet<_> = parts
+            .iter()
+            .flat_map(|(_, part)| &part.sites)
+            .filter(|site| site.state.may_concern_all_proxies())
+            .map(|site| (&site.site, &site.destination))
+            .collect();
+
         let mut rows = BTreeMap::new();
         let mut unlisted = 0;
         for (proxy, part) in parts {
             unlisted = unlisted.max(part.count.saturating_sub(part.sites.len()));
             for site in &part.sites {
+                let is_untested = site.state == SiteState::Ok && site.requests == 0;
+                let state = match is_untested && broken.contains(&(&site.site, &site.destination)) {
+                    true => SiteState::Unknown,
+                    false => site.state,
+                };
                 let access = (site.access.level as u8, &site.access.detail);
-                let key = (&site.site, site.state, &site.destination, access);
+                let key = (&site.site, state, &site.destination, access);
                 let row = rows.entry(key).or_insert_with(|| SiteReport {
+                    state,
                     requests: 0,
                     failed: 0,
                     mean_seconds: None,

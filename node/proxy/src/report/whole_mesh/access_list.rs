@@ -8,11 +8,13 @@ use mesh_config::api::admin_api::{
     KnownKind, MissingProxy,
 };
 use mesh_proto::actor::Actor;
+use mesh_proto::name::NodeName;
 
 use super::{Query, Reader, add_name};
 use crate::peers::reads::ReadError;
 use crate::report::ProxyReporter;
 use crate::report::access_list::{AccessFilter, AccessPart, ROWS_MAX};
+use crate::router::Destination;
 
 /// The most rows of all proxies together.
 const MERGED_ROWS_MAX: usize = 2 * ROWS_MAX;
@@ -49,7 +51,19 @@ impl ProxyReporter {
                 });
             }
         }
-        Ok(merged.finish(coverage))
+        let mut list = merged.finish(coverage);
+        list.unknown_agent = self.unknown_agent(&filter).map(|name| name.to_string());
+        Ok(list)
+    }
+
+    /// Returns the agent that `filter` selects, if it is one of this cluster that is neither connected, offline nor
+    /// expected.
+    fn unknown_agent(&self, filter: &AccessFilter) -> Option<NodeName> {
+        let Destination::Agent(name) = self.router.resolve(filter.agent.as_ref()?)? else {
+            return None;
+        };
+        let is_expected = self.directory.absent.expected().contains(&name);
+        self.agent(&name, is_expected).is_none().then_some(name)
     }
 
     /// Leaves out the rows if their digest is `known`, so that equal proxies send little.
@@ -138,6 +152,7 @@ impl MergedAccess {
         AccessList {
             rows,
             notes,
+            unknown_agent: None,
             coverage,
         }
     }

@@ -19,10 +19,11 @@ const NAMES_MAX: usize = 1000;
 pub(super) type AgentsByProblem = BTreeMap<String, Vec<NodeName>>;
 
 impl ProxyReporter {
-    /// The problems of the agents at this proxy, which [`Self::problems`] omits.
+    /// The problems that the agents at this proxy report, and the lost agents. [`Self::problems`] omits both.
     pub fn agent_problems(&self) -> Vec<Problem> {
         let merged = merge(&[(self.settings.name.as_str(), &self.agents_by_problem())]);
-        merged.into_iter().map(|it| it.problem).collect()
+        let all = merged.into_iter().chain(self.lost_agents());
+        all.map(|entry| entry.problem).collect()
     }
 
     pub(super) fn agents_by_problem(&self) -> AgentsByProblem {

@@ -1,7 +1,8 @@
 //! Copies the offline agents from each peer, once after the start. A proxy thus learns what happened while it was
 //! stopped, and the list outlasts the replacement of all proxies, one after the other.
 //!
-//! Later, a proxy notices only that an agent has left a peer. It requests the reasons while its page is open.
+//! Later, a proxy notices only that an agent has left a peer. It requests the reasons for its page, and for the
+//! status of the mesh.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -22,6 +23,9 @@ const PAGE_RECORDS: usize = 1_000;
 
 /// The agents in one request for reasons. Their names fit into the opening of a stream.
 const REASONS_MAX: usize = 500;
+
+/// How long a report waits for the reasons. Shorter than a round of the page.
+const REASONS_DEADLINE: Duration = Duration::from_secs(2);
 
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(3600));
 
@@ -53,7 +57,8 @@ impl ProxyReporter {
             Some(())
         };
         let unexplained = self.directory.absent.unexplained(REASONS_MAX);
-        join_all(unexplained.into_iter().map(learn)).await;
+        let requests = join_all(unexplained.into_iter().map(learn));
+        let _ = tokio::time::timeout(REASONS_DEADLINE, requests).await;
     }
 
     /// Never completes.

@@ -101,10 +101,10 @@ impl ProxyReporter {
         };
         let mut parts = BTreeMap::new();
         let add = |peer: &str, part: OverviewPart| drop(parts.insert(peer.to_owned(), part));
-        let (coverage, _) = tokio::join!(
+        let (coverage, ()) = tokio::join!(
             biased;
             self.gather(reader, Query::Overview, add),
-            tokio::time::timeout(DEADLINE, self.learn_reasons()),
+            self.learn_reasons(),
         );
         PeerOverviews { parts, coverage }
     }
@@ -115,7 +115,9 @@ impl ProxyReporter {
         own.refusals = self.refusals();
         let mut parts = vec![(self.settings.name.as_str(), &own)];
         parts.extend(peers.parts.iter().map(|(name, it)| (name.as_str(), it)));
-        MeshOverview::of(&parts, peers.coverage.clone())
+        let mut overview = MeshOverview::of(&parts, peers.coverage.clone());
+        overview.problems.extend(self.lost_agents());
+        overview
     }
 
     pub(super) fn overview_part(&self) -> OverviewPart {

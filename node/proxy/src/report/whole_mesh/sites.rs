@@ -1,8 +1,10 @@
 //! `/api/v1/mesh/sites`: one entry for the proxies that describe a site or a port in the same way.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use mesh_config::api::admin_api::{MeshSite, MeshSites, SiteEntry, SiteList, SitesQuery};
+use mesh_config::api::admin_api::{
+    MeshSite, MeshSites, SiteEntry, SiteList, SiteState, SitesQuery,
+};
 
 use super::{Query, Reader, add_name};
 use crate::report::ProxyReporter;
@@ -18,7 +20,8 @@ impl ProxyReporter {
         let proxy = self.settings.name.to_string();
         add(&proxy, self.site_list(&query).await);
         let coverage = self.gather(reader, Query::Sites(query), add).await;
-        let (mut sites, mut ports) = (sites.list, ports.list);
+        let mut sites = sites.finish();
+        let mut ports = ports.finish();
         sites.sort_by(|a, b| {
             let first = (&a.entry.name, &a.entry.path, a.entry.state, &a.proxies);
             first.cmp(&(&b.entry.name, &b.entry.path, b.entry.state, &b.proxies))
@@ -46,21 +49,53 @@ struct Entries {
 impl Entries {
     fn add(&mut self, proxy: &str, entries: Vec<SiteEntry>) {
         for entry in entries {
-            let mut timeless = entry.clone();
-            if let Some(tls) = &mut timeless.certificate {
-                (tls.expiry, tls.next_order) = (None, None);
+            let proxies = vec![proxy.to_owned()];
+            self.insert(MeshSite { entry, proxies });
+        }
+    }
+
+    /// Returns the list. A site that does not work at one proxy is `unknown` at those where no recent request has
+    /// tested it.
+    fn finish(self) -> Vec<MeshSite> {
+        let identity = |entry: &SiteEntry| {
+            let destination = (entry.agent.clone(), entry.target.clone());
+            (entry.name.clone(), entry.path.clone(), destination)
+        };
+        let broken: BTreeSet<_> = self
+            .list
+            .iter()
+            .filter(|site| site.entry.state.may_concern_all_proxies())
+            .map(|site| identity(&site.entry))
+            .collect();
+
+        // Without `is_untested`, more entries are equal.
+        let mut merged = Self::default();
+        for mut site in self.list {
+            let is_untested = std::mem::take(&mut site.entry.is_untested);
+            if is_untested && broken.contains(&identity(&site.entry)) {
+                site.entry.state = SiteState::Unknown;
             }
-            let key = serde_json::to_string(&timeless).unwrap_or_default();
-            let position = *self.positions.entry(key).or_insert(self.list.len());
-            let Some(known) = self.list.get_mut(position) else {
-                let proxies = vec![proxy.to_owned()];
-                self.list.push(MeshSite { entry, proxies });
-                continue;
-            };
+            merged.insert(site);
+        }
+        merged.list
+    }
+
+    fn insert(&mut self, MeshSite { entry, proxies }: MeshSite) {
+        let mut timeless = entry.clone();
+        if let Some(tls) = &mut timeless.certificate {
+            (tls.expiry, tls.next_order) = (None, None);
+        }
+        let key = serde_json::to_string(&timeless).unwrap_or_default();
+        let position = *self.positions.entry(key).or_insert(self.list.len());
+        let Some(known) = self.list.get_mut(position) else {
+            self.list.push(MeshSite { entry, proxies });
+            return;
+        };
+        for proxy in &proxies {
             add_name(&mut known.proxies, proxy);
-            if left_seconds(&entry) < left_seconds(&known.entry) {
-                known.entry = entry;
-            }
+        }
+        if left_seconds(&entry) < left_seconds(&known.entry) {
+            known.entry = entry;
         }
     }
 }
@@ -94,6 +129,36 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn an_untested_site_is_unknown_only_while_it_fails_elsewhere() {
+        let states = |at_first: &str| {
+            let mut entries = Entries::default();
+            for (proxy, state, is_untested) in [
+                ("p1", at_first, false),
+                ("p2", "ok", true),
+                ("p3", "ok", false),
+            ] {
+                let site = json!({
+                    "name": "a.test", "path": "/", "state": state, "agent": "a1", "target": "service:web",
+                    "access": { "level": "public", "protected_by": [] }, "is_untested": is_untested,
+                });
+                entries.add(proxy, vec![serde_json::from_value(site).unwrap()]);
+            }
+            let describe =
+                |site: MeshSite| format!("{:?} at {}", site.entry.state, site.proxies.join(","));
+            entries
+                .finish()
+                .into_iter()
+                .map(describe)
+                .collect::<Vec<_>>()
+        };
+        assert_eq!(states("ok"), ["Ok at p1,p2,p3"]);
+        assert_eq!(
+            states("failing"),
+            ["Failing at p1", "Unknown at p2", "Ok at p3"]
+        );
+    }
 
     #[test]
     fn equal_sites_share_an_entry_with_the_first_expiry() {

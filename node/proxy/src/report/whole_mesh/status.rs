@@ -34,12 +34,18 @@ impl ProxyReporter {
     pub async fn mesh_status(&self, reader: Reader<'_>) -> MeshStatus {
         let mut peers = BTreeMap::new();
         let add = |peer: &str, part: StatusPart| drop(peers.insert(peer.to_owned(), part));
-        let coverage = self.gather(reader, Query::Status, add).await;
+        let (coverage, ()) = tokio::join!(
+            biased;
+            self.gather(reader, Query::Status, add),
+            self.learn_reasons(),
+        );
         let node = self.status();
         let own = self.status_part(&node);
         let mut parts = vec![(node.name.as_str(), &own)];
         parts.extend(peers.iter().map(|(name, part)| (name.as_str(), part)));
-        let (problems, proxies) = (merge_problems(&parts), summaries(&parts));
+        let mut problems = merge_problems(&parts);
+        problems.extend(self.lost_agents());
+        let proxies = summaries(&parts);
         MeshStatus {
             node,
             problems,
@@ -64,6 +70,7 @@ impl ProxyReporter {
             summary: ProxySummary {
                 name: status.name.clone(),
                 state: status.state.clone(),
+                state_seconds: status.state_seconds,
                 version: status.version.clone(),
                 uptime_seconds: status.uptime_seconds,
                 problems: status.problems.len(),
