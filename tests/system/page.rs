@@ -1,5 +1,7 @@
 //! The admin listener's page in a real browser.
 
+mod demo;
+mod outage;
 mod traffic;
 mod trouble;
 
@@ -15,6 +17,7 @@ use mesh_harness::fleet::{
 };
 use mesh_harness::pki::Pki;
 use mesh_harness::ports::free_port;
+use mesh_harness::processes::Fleet;
 use mesh_harness::services::Service;
 use mesh_harness::{Result, depth, http, probe};
 use node::Agent;
@@ -40,6 +43,41 @@ fn admin() -> Option<AdminConfig> {
         listen: AdminListen::Tcp(any_port()),
         auth: IngressAuth::Open,
     })
+}
+
+/// Opens the page of the first proxy, in a window of this height.
+async fn open(fleet: &Fleet, height: u32) -> Result<Browser> {
+    Browser::open(&format!("{}/", fleet.proxies[0].url()), 1280, height).await
+}
+
+/// Runs a command of `mesh` at the first proxy, and returns its output.
+fn verb(fleet: &Fleet, line: &str) -> Result<String> {
+    let url = fleet.proxies[0].url();
+    let args: Vec<&str> = line.split(' ').chain(["--admin", &url]).collect();
+    Ok(fleet.exits(&args, 0)?.0)
+}
+
+/// Replaces the text of a search field, as a user does.
+async fn search(browser: &mut Browser, selector: &str, text: &str) -> Result {
+    let select =
+        format!("(field => (field.focus(), field.select()))(document.querySelector('{selector}'))");
+    browser.value(&select).await?;
+    browser.write(text).await
+}
+
+/// Parses the duration at the start of a text, as in `1m 5s, version`.
+fn seconds_in(text: &str) -> Result<u64> {
+    let duration = text.split(',').next().unwrap_or_default();
+    let mut seconds = 0;
+    for part in duration.split(' ') {
+        seconds += match (part.strip_suffix('m'), part.strip_suffix('s')) {
+            (Some(minutes), _) => 60 * minutes.parse::<u64>()?,
+            (None, number) => number
+                .with_context(|| format!("no duration: {text}"))?
+                .parse()?,
+        };
+    }
+    Ok(seconds)
 }
 
 /// Three connected proxies.

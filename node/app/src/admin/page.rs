@@ -10,12 +10,13 @@ use super::rights;
 use super::rights::Access;
 use super::state::Node;
 
-const FILES: [PageFile; 16] = [
+const FILES: [PageFile; 17] = [
     ("/", HTML, include_str!("page/index.html")),
     ("/page/style.css", CSS, include_str!("page/style.css")),
     ICON,
     ("/page/main.js", JS, include_str!("page/main.js")),
     ("/page/live.js", JS, include_str!("page/live.js")),
+    ("/page/refresh.js", JS, include_str!("page/refresh.js")),
     ("/page/summary.js", JS, include_str!("page/summary.js")),
     ("/page/chart.js", JS, include_str!("page/chart.js")),
     ("/page/rates.js", JS, include_str!("page/rates.js")),

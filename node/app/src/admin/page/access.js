@@ -1,27 +1,28 @@
-// Who can reach what, as in `mesh access`. The list is loaded on request, because every proxy has to compute it.
+// Who can reach what, as in `mesh access`.
 
 // @ts-expect-error The node serves this file of http/page beside the others.
 import { api, byId, element, list, row, setRichText, setState, setText } from "./dom.js";
 import { count, names, plural } from "./format.js";
+import { refresher } from "./refresh.js";
 
 /**
  * @typedef {{ kind: string, place?: string, set?: string }} Rule
  * @typedef {Record<"who" | "via" | "agent" | "target", string> & Record<"needs" | "only_at" | "not_at", string[]> & { rules: Rule[] }} Row
- * @typedef {{ rows: Row[], notes: { text: string }[], coverage: { missing: { proxy: string, why: string }[] } }} AccessList
+ * @typedef {{ rows: Row[], notes: { text: string }[], unknown_agent?: string, coverage: { missing: { proxy: string, why: string }[] } }} AccessList
  */
 
 /** The number of rows that are shown at first, and that each click adds. */
 const ROWS = { first: 10, more: 200 };
 const TIMEOUT_MS = 30000;
 
-/** @type {Row[]} */
-let rows = [];
-let shown = ROWS.first;
+/** @type {AccessList} */
+const EMPTY = { rows: [], notes: [], coverage: { missing: [] } };
+
+let found = EMPTY;
+/** How often the user has asked for more rows of this query. */
+let clicks = 0;
 let query = "";
-let loadedAt = "";
 let requests = 0;
-/** @type {number | undefined} */
-let configLoads;
 
 /** @param {Row} access */
 function createRow(access) {
@@ -36,47 +37,48 @@ function createRow(access) {
   return tr;
 }
 
-/** @param {string} [status] */
-function showRows(status) {
-  byId("access-rows").replaceChildren(...rows.slice(0, shown).map(createRow));
+/** @param {string} [failure] */
+function showRows(failure) {
+  const { rows, unknown_agent: unknownAgent } = found;
+  // The rows for an unknown agent are no answer to a mistyped name. They are of use before an agent is installed.
+  const shown = (unknownAgent ? 0 : ROWS.first) + clicks * ROWS.more;
+  const isWithheld = shown === 0;
+  list(byId("access-rows"), rows.slice(0, shown), JSON.stringify, createRow, () => {});
+  byId("access-rows").parentElement.hidden = isWithheld;
+  byId("access-notes").hidden = isWithheld;
   byId("more-access").hidden = rows.length <= shown;
+  setText(byId("more-access"), isWithheld ? "Show what would apply to a new agent of this name" : "Show more");
   const part = rows.length > shown ? `${count(shown)} of ` : "";
-  setText(byId("access-shown"), status ?? `${part}${plural(rows.length, "row", "rows")}, as of ${loadedAt}`);
+  setText(byId("access-shown"), failure ?? (isWithheld ? "No such agent" : `${part}${plural(rows.length, "row", "rows")}`));
 }
 
 async function load() {
   const request = ++requests;
-  setText(byId("access-shown"), "Loading");
-  /** @type {AccessList} */
-  let found = { rows: [], notes: [], coverage: { missing: [] } };
+  let answer = EMPTY;
   let failure;
   try {
     const response = await fetch(api(`mesh/access-list?${query}`), { signal: AbortSignal.timeout(TIMEOUT_MS) });
     const body = await response.json();
     if (!response.ok) throw new Error(body.error);
-    found = body;
+    answer = body;
   } catch (error) {
     failure = `Cannot load the list: ${error instanceof Error ? error.message : error}`;
   }
   if (request !== requests) return;
-  rows = found.rows;
-  loadedAt = new Date().toLocaleTimeString();
+
+  found = answer;
   showRows(failure);
-  const missing = found.coverage.missing.map(({ proxy, why }) => `Incomplete: ${proxy} is missing, because ${why}`);
-  list(byId("access-missing"), missing, String, () => element("li", { "data-state": "bad" }), setText);
+  // The time is outside the live region, because it changes with each load.
+  setText(byId("access-time"), failure ? "" : `, as of ${new Date().toLocaleTimeString()}`);
+  const warnings = found.coverage.missing.map(({ proxy, why }) => `Incomplete: ${proxy} is missing, because ${why}`);
+  if (found.unknown_agent) warnings.unshift(`No agent ${found.unknown_agent} is known: check the name in the list of agents`);
+  list(byId("access-warnings"), warnings, String, () => element("li", { "data-state": "bad" }), setText);
   const notes = found.notes.map(({ text }) => `Note: ${text}`);
   list(byId("access-notes"), notes, String, () => element("li"), setRichText);
 }
 
-/**
- * Loads the list at first, and after each reload of this proxy's config.
- * @param {{ status: { config_loads?: number } }} fleet
- */
-export function showAccess({ status }) {
-  if (requests > 0 && status.config_loads === configLoads) return;
-  configLoads = status.config_loads;
-  load();
-}
+/** Loads the list at first, and keeps it current. */
+export const showAccess = refresher(load);
 
 /** Handles the form, and the button that shows more rows. */
 export function listenForAccess() {
@@ -85,11 +87,13 @@ export function listenForAccess() {
     event.preventDefault();
     const fields = ["who", "agent", "site"].map((name) => [name, form.elements[name].value.trim()]);
     query = String(new URLSearchParams(fields.filter(([, value]) => value)));
-    shown = ROWS.first;
+    clicks = 0;
+    setText(byId("access-shown"), "Loading");
+    setText(byId("access-time"), "");
     load();
   });
   byId("more-access").addEventListener("click", () => {
-    shown += ROWS.more;
+    clicks += 1;
     showRows();
   });
 }

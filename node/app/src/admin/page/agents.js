@@ -2,11 +2,27 @@
 
 import { api, byId, element, list, row, setState, setText, updateAttribute } from "./dom.js";
 import { count, linkRate, percent, plural, rtt, time } from "./format.js";
+import { refresher } from "./refresh.js";
 
 const PAGE = 50;
+const DETAILS_TIMEOUT_MS = 30000;
 
 /** The kinds of agents, in the order of the table. */
 const KINDS = ["missing", "gone", "problem", "few", "leaving", "connected", "stopped"];
+
+/** How the figure of the agents names each kind. */
+export const KIND_LABELS = {
+  missing: "missing",
+  gone: "gone",
+  problem: "with problems",
+  few: "with too few connections",
+  leaving: "leaving",
+  connected: "connected",
+  stopped: "stopped",
+};
+
+/** For the row of an agent's details, the function that keeps it current. */
+const refreshers = new WeakMap();
 
 const view = { text: "", which: "all", from: 0, open: null, fleet: null };
 
@@ -32,14 +48,35 @@ export function countAgents(fleet) {
   return counts;
 }
 
-/** Whether an agent matches the filter and all words of the search. */
+/** Returns the text of the column `Proxies`. For an agent that is not connected, that is the reason. */
+function proxiesText(agent, kind) {
+  if (kind === "missing") return "expected, and no connection is on record";
+  const problems = agent.problems ? `; problems: ${agent.problems.join(", ")}` : "";
+  return agent.why ?? agent.proxies.join(", ") + problems;
+}
+
+/** Returns the seconds for which an agent has been connected to this proxy or unseen, if that is known. */
+function secondsOf(agent) {
+  const { status, agents_time: now } = view.fleet;
+  if (agent.last_seen) return now - Date.parse(agent.last_seen) / 1000;
+  return agent.since == null ? undefined : status.uptime_seconds - agent.since;
+}
+
+/**
+ * Whether an agent matches the filter and all words of the search. The search covers the text of its row except for
+ * the time, which keeps changing, and the names of its kind and its reason.
+ */
 function matches(agent, kind, words) {
   if (view.which === "trouble" && (kind === "connected" || kind === "stopped")) return false;
-  return words.every((word) => agent.name.includes(word) || kind.startsWith(word) || agent.transport === word || agent.proxies.some((proxy) => proxy.includes(word)) || (agent.reason ?? "").includes(word));
+  if (!words.length) return true;
+  const [, state] = connections(agent, kind);
+  const text = [agent.name, state, proxiesText(agent, kind), agent.transport, KIND_LABELS[kind], agent.reason].join("\n").toLowerCase();
+  return words.every((word) => text.includes(word));
 }
 
 function found() {
-  const words = view.text.toLowerCase().split(/\s+/).filter(Boolean);
+  // A count such as `1 of 2` is one word, because its parts occur in most rows.
+  const words = view.text.toLowerCase().match(/\d+ of \d+|\S+/g) ?? [];
   const agents = [];
   for (const agent of view.fleet.agents.values()) {
     const kind = kindOf(agent);
@@ -72,7 +109,7 @@ function linkLines(session) {
   });
 }
 
-/** Returns the details of an agent, as lines of text. They are loaded once; its row shows how long it has been gone. */
+/** Returns the details of an agent, as lines of text. */
 function linesOf(agent) {
   const lines = [];
   for (const holder of agent.holders) {
@@ -95,7 +132,7 @@ function linesOf(agent) {
 async function details(name, into) {
   let lines;
   try {
-    const response = await fetch(api(`mesh/agents?name=${encodeURIComponent(name)}`));
+    const response = await fetch(api(`mesh/agents?name=${encodeURIComponent(name)}`), { signal: AbortSignal.timeout(DETAILS_TIMEOUT_MS) });
     const found = await response.json();
     if (!response.ok) throw new Error(found.error);
     lines = found.agents.flatMap(linesOf);
@@ -103,7 +140,15 @@ async function details(name, into) {
   } catch (error) {
     lines = [`Cannot load the details: ${error.message}`];
   }
-  list(into, lines.length ? lines : ["No details"], (line) => line, () => element("li"), setText);
+  const numbered = (lines.length ? lines : ["No details"]).entries();
+  list(into, numbered, ([index]) => index, () => element("li"), (item, [, line]) => setText(item, line));
+}
+
+function createDetailsRow(name) {
+  const lines = element("ul");
+  const tr = element("tr", { class: "details" }, element("td", { colspan: "5" }, lines));
+  refreshers.set(tr, refresher(() => details(name, lines)));
+  return tr;
 }
 
 function createRow(name) {
@@ -121,13 +166,11 @@ function createRow(name) {
 function updateRow(tr, { agent, kind }) {
   updateAttribute(tr.querySelector("button"), "aria-expanded", String(view.open === agent.name));
   setState(tr.children[1].firstChild, ...connections(agent, kind));
-  const why = kind === "missing" ? "expected, and no connection is on record" : agent.why;
-  const problems = agent.problems ? `; problems: ${agent.problems.join(", ")}` : "";
-  setText(tr.children[2], why ?? agent.proxies.join(", ") + problems);
-  updateAttribute(tr.children[2], "class", why ? "quiet" : null);
-  const { uptime_seconds: uptime } = view.fleet.status;
+  setText(tr.children[2], proxiesText(agent, kind));
+  updateAttribute(tr.children[2], "class", kind === "missing" || agent.why ? "quiet" : null);
   setText(tr.children[3], agent.transport ?? "");
-  setText(tr.children[4], agent.since == null ? (agent.last_seen?.slice(0, 10) ?? "") : time(uptime - agent.since));
+  const seconds = secondsOf(agent);
+  setText(tr.children[4], seconds === undefined ? "" : time(seconds));
 }
 
 /** Shows the current page of the agents that match the search. */
@@ -141,15 +184,8 @@ export function showAgents(fleet) {
     byId("agent-rows"),
     items,
     (item) => item.open ?? item.agent.name,
-    (item) => {
-      if (!item.open) return createRow(item.agent.name);
-      const lines = element("ul");
-      details(view.open, lines);
-      return element("tr", { class: "details" }, element("td", { colspan: "5" }, lines));
-    },
-    (tr, item) => {
-      if (!item.open) updateRow(tr, item);
-    },
+    (item) => (item.open ? createDetailsRow(view.open) : createRow(item.agent.name)),
+    (tr, item) => (item.open ? refreshers.get(tr)(fleet) : updateRow(tr, item)),
   );
   const of = `${plural(fleet.agents.size, "agent", "agents")}${fleet.agents_cut ? "; there are more, see mesh agents" : ""}`;
   const last = view.from + page.length;

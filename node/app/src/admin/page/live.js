@@ -12,6 +12,9 @@ const PAUSE_MS = { first: 1000, last: 10000 };
 /** A hidden page closes its connection after this time. */
 const HIDDEN_MS = 60000;
 
+/** The reason with which a hidden page closes its connection. */
+export const PAUSED = "the page was hidden";
+
 /** Yields the events of a response body. */
 async function* eventsOf(body) {
   const reader = body.pipeThrough(new TextDecoderStream()).getReader();
@@ -68,13 +71,14 @@ async function listen(fleet, onFleet) {
   let hidden;
   const onHidden = () => {
     clearTimeout(hidden);
-    if (document.hidden) hidden = setTimeout(() => request.abort(new Error("the page was hidden")), HIDDEN_MS);
+    if (document.hidden) hidden = setTimeout(() => request.abort(new Error(PAUSED)), HIDDEN_MS);
   };
   document.addEventListener("visibilitychange", onHidden);
   try {
     expect(intervalMs * INTERVALS_MAX);
     const response = await fetch(api("events"), { signal: request.signal, cache: "no-store" });
     if (!response.ok) throw new Error(await errorOf(response));
+    fleet.connection += 1;
     for await (const { name, data } of eventsOf(response.body)) {
       const { agents, forgotten, ...summary } = data;
       if (name === "whole") fleet.agents.clear();
@@ -96,7 +100,7 @@ async function listen(fleet, onFleet) {
 
 /** Calls `onFleet` with each new state of the fleet, and `onLost` with the reason when a connection ends. Never returns. */
 export async function watch(onFleet, onLost) {
-  const fleet = { agents: new Map() };
+  const fleet = { agents: new Map(), connection: 0 };
   let pauseMs = PAUSE_MS.first;
   for (;;) {
     await visible();

@@ -2,6 +2,7 @@
 
 import { byId, element, list, row, setRichText, setState, setText, updateAttribute } from "./dom.js";
 import { count, plural, rate, rtt, time } from "./format.js";
+import { notReady } from "./summary.js";
 
 /** The number of refusals that are shown by default. */
 const REFUSALS_SHOWN = 6;
@@ -11,7 +12,7 @@ let all = false;
 /** Returns this proxy and its peers, sorted by name. */
 function proxies({ status, peers, mesh }) {
   const { proxy } = status;
-  const own = { name: status.name, own: true, state: status.state, group: proxy.group, generation: proxy.generation, routes: proxy.agents, seconds: status.uptime_seconds };
+  const own = { name: status.name, own: true, state: status.state, group: proxy.group, generation: proxy.generation, routes: proxy.agents };
   const summaries = new Map(mesh?.proxies.map((summary) => [summary.name, summary]));
   const all = [own, ...peers.map((peer) => ({ ...peer, seconds: peer.state_seconds }))];
   const missing = new Set(mesh?.coverage.missing.map(({ proxy }) => proxy));
@@ -19,11 +20,13 @@ function proxies({ status, peers, mesh }) {
 }
 
 function proxyState(proxy) {
-  if (proxy.own) return [proxy.state === "serving" ? "good" : "some", `${proxy.state}, this one`];
+  if (proxy.own) return [notReady(proxy) ? "some" : "good", `${notReady(proxy) ?? proxy.state}, this one`];
   if (proxy.state === "down") return ["bad", `down for ${time(proxy.seconds)}`];
   if (proxy.state === "left") return ["some", `left ${time(proxy.seconds)} ago`];
   if (!proxy.connection) return ["bad", `${proxy.state}, not connected`];
   if (proxy.missing) return ["some", `${proxy.state}, no data`];
+  // Gossip reports a peer as alive while it joins, and during the notice of its drain.
+  if (proxy.summary && notReady(proxy.summary)) return ["some", notReady(proxy.summary)];
   if (proxy.config_differs?.length) return ["some", `${proxy.state}, config differs`];
   return [proxy.state === "alive" ? "good" : "some", proxy.state];
 }

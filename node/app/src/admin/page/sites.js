@@ -31,7 +31,7 @@ const STATES = {
   no_certificate: ["bad", "no certificate"],
   degraded: ["some", "degraded"],
   ok: ["good", "ok"],
-  unknown: ["none", "not monitored"],
+  unknown: ["none", "unknown"],
 };
 
 /** @type {{ name: "sites" | "ports", rowsId: string, showsAll: boolean }[]} */

@@ -1,5 +1,6 @@
 // The problems and the main figures of the node.
 
+import { KIND_LABELS } from "./agents.js";
 import { createChart, drawChart } from "./chart.js";
 import { byId, element, list, setRichText, setState, setText } from "./dom.js";
 import { count, frequency, names, plural, rate, time } from "./format.js";
@@ -11,17 +12,35 @@ function scopeOf(mesh) {
   return complete ? "at all proxies" : `at ${answered.length} of ${answered.length + missing.length} proxies`;
 }
 
+/** The states in which a node is not ready. In `notice`, a drain has begun, but the proxy still serves. */
+const NOT_READY = { joining: "joining", notice: "about to drain", draining: "draining", connecting: "connecting", leaving: "leaving" };
+
+/** Returns the state of a node in words, unless the node is ready. */
+export const notReady = (status) => NOT_READY[status.state];
+
+/** Formats the counts that are not zero, as in `1 down, 2 left`. */
+function counted(counts) {
+  const some = counts.filter(([number]) => number > 0);
+  return some.map(([number, what]) => `${count(number)} ${what}`).join(", ");
+}
+
+function agentsFigure(agents) {
+  const kinds = ["problem", "few", "gone", "missing", "leaving", "stopped"];
+  const details = counted(kinds.map((kind) => [agents[kind], KIND_LABELS[kind]]));
+  return ["Agents connected", count(agents.connected), details || (agents.connected ? "all healthy" : "no agent is known")];
+}
+
 /** Returns the figure of the proxies. One that has left in order is named, but is not expected back. */
 function proxiesFigure(peers) {
   const expected = peers.filter((peer) => peer.state !== "left");
   const connected = expected.filter((peer) => peer.connection && peer.state !== "down");
   const down = expected.filter((peer) => peer.state === "down");
-  const notes = [
+  const details = counted([
     [down.length, "down"],
     [expected.length - connected.length - down.length, "not connected to this one"],
+    [connected.filter((peer) => peer.state === "draining").length, "draining"],
     [peers.length - expected.length, "left"],
-  ].filter(([number]) => number > 0);
-  const details = notes.map(([number, what]) => `${count(number)} ${what}`).join(", ");
+  ]);
   return ["Proxies", `${connected.length + 1} of ${expected.length + 1}`, details || "this one and its peers"];
 }
 
@@ -30,14 +49,7 @@ function figures({ status, traffic, mesh, peers }, agents, { samples, refused })
   const now = samples.at(-1);
   const shown = [];
   if (status.proxy) {
-    const troubled = [
-      [agents.problem, "with problems"],
-      [agents.few, "with too few connections"],
-      [agents.gone, "gone"],
-      [agents.missing, "missing"],
-    ].filter(([number]) => number > 0);
-    shown.push(["Agents connected", count(agents.connected), troubled.map(([number, what]) => `${count(number)} ${what}`).join(", ") || "all healthy"]);
-    shown.push(proxiesFigure(peers));
+    shown.push(agentsFigure(agents), proxiesFigure(peers));
   } else {
     const { connected, desired, held, dialling } = status.agent;
     shown.push(["Connected proxies", `${connected} of ${desired}`, `${plural(held, "connection", "connections")}, ${dialling} connecting`]);
@@ -87,13 +99,28 @@ function showMissing(missing) {
   list(byId("missing"), byReason, ([why]) => why, () => element("li"), update);
 }
 
-function showProblems(problems, missing) {
-  const title = byId("health-title");
-  const incomplete = missing.length ? `${plural(missing.length, "proxy is", "proxies are")} missing` : "";
-  showMissing(missing);
-  if (problems.length) setState(title, "bad", plural(problems.length, "problem", "problems") + (incomplete && `, and ${incomplete}`));
-  else if (incomplete) setState(title, "some", `Incomplete: ${incomplete}`);
-  else setState(title, "good", "No problems");
+/** Sets the headline together with the title of the tab, so that they agree. `mark` is the headline's short form. */
+export function showHeadline(node, kind, text, mark) {
+  setState(byId("health-title"), kind, text);
+  document.title = `${mark ? `(${mark}) ` : ""}${node} · mesh`;
+}
+
+/** Returns the kind, the text and the mark of the headline. Its cases are those of the first word of `mesh status`. */
+function headline(status, problems, missing) {
+  const state = notReady(status);
+  const findings = [
+    problems.length && plural(problems.length, "problem", "problems"),
+    state && `${status.name} is ${state}`,
+    missing.length && `${plural(missing.length, "proxy is", "proxies are")} missing`,
+  ];
+  const text = findings.filter(Boolean).join(", and ");
+  if (problems.length) return ["bad", text, state ? `${problems.length}, ${state}` : problems.length];
+  if (state) return ["some", `Not ready: ${text}`, state];
+  if (missing.length) return ["some", `Incomplete: ${text}`, "?"];
+  return ["good", "No problems"];
+}
+
+function showProblems(problems) {
   list(
     byId("problems"),
     problems,
@@ -113,10 +140,12 @@ export function showSummary(fleet, agents, rates) {
   const { problems } = mesh ?? status;
   const missing = mesh?.coverage.missing ?? [];
   for (const scope of document.querySelectorAll(".scope")) setText(scope, scopeOf(mesh));
-  document.title = `${problems.length ? `(${problems.length}) ` : missing.length ? "(?) " : ""}${status.name} · mesh`;
   setText(byId("node"), status.name);
   const deployment = status.proxy ? `, group ${status.proxy.group}, generation ${status.proxy.generation}` : "";
-  setText(byId("about"), `${status.role} of ${status.cluster}${deployment}, ${status.state} for ${time(status.uptime_seconds)}, version ${status.version}`);
-  showProblems(problems, missing);
+  const state = `${notReady(status) ?? status.state} for ${time(status.state_seconds)}`;
+  setText(byId("about"), `${status.role} of ${status.cluster}${deployment}, ${state}, version ${status.version}`);
+  showHeadline(status.name, ...headline(status, problems, missing));
+  showMissing(missing);
+  showProblems(problems);
   showFigures(fleet, agents, rates);
 }
