@@ -1,6 +1,6 @@
 //! Chains of certificates, and their encoding in PEM.
 
-use rustls_pki_types::CertificateDer;
+use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::ParsedExtension;
 
@@ -93,6 +93,15 @@ pub(crate) fn to_pem(chain: &[CertificateDer<'_>]) -> String {
 
 pub(crate) fn key_to_pem(key: &rcgen::KeyPair) -> String {
     encode("PRIVATE KEY", key.serialized_der())
+}
+
+pub(crate) fn der_key_to_pem(key: &PrivateKeyDer<'_>) -> String {
+    let label = match key {
+        PrivateKeyDer::Pkcs1(_) => "RSA PRIVATE KEY",
+        PrivateKeyDer::Sec1(_) => "EC PRIVATE KEY",
+        PrivateKeyDer::Pkcs8(_) | _ => "PRIVATE KEY",
+    };
+    encode(label, key.secret_der())
 }
 
 /// rcgen's own PEM has CRLF on Windows, which a join file would store as escapes.

@@ -2,6 +2,7 @@
 
 mod anchors;
 mod error;
+mod former;
 mod pem;
 
 use std::any::Any;
@@ -18,6 +19,7 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 
 pub(crate) use self::anchors::TrustAnchors;
 pub use self::error::{CredentialsError, PemMistake};
+use self::former::StoredCertificate;
 pub(crate) use self::pem::Pem;
 use crate::enrolment::Enrolment;
 use crate::files::read_pem;
@@ -35,6 +37,10 @@ pub struct Credentials {
     anchors: TrustAnchors,
     not_before: i64,
     not_after: i64,
+    /// The last issued certificate, and then the [former] ones.
+    stored: Arc<[StoredCertificate]>,
+    /// The index in `stored` of the certificate that the fields above describe.
+    selected: usize,
     ca_path: PathBuf,
     cert_path: PathBuf,
     attachment: Option<Arc<dyn Any + Send + Sync>>,
@@ -44,7 +50,8 @@ impl Credentials {
     /// Loads three PEM files, and checks them against each other and the system's clock.
     ///
     /// `ca` may contain several authorities of the cluster, while one is being replaced. `cert` contains the leaf
-    /// and the necessary intermediates. `key` may contain two keys, of which the matching one is used.
+    /// and the necessary intermediates. `key` may contain two keys, of which the matching one is used. While a
+    /// renewed certificate is not valid yet, the result has the former one that the renewal has kept in `key`.
     ///
     /// # Errors
     /// Returns a [`CredentialsError`], which names the file and the remedy.
@@ -52,7 +59,7 @@ impl Credentials {
         let now = DefaultTimeProvider
             .current_time()
             .ok_or(CredentialsError::NoClock)?;
-        let credentials = Self::read(ca, cert, key)?;
+        let credentials = Self::read(ca, cert, key)?.at(unix_secs(now));
         credentials.check_time(now)?;
         Ok(credentials)
     }
@@ -323,12 +330,6 @@ impl Credentials {
             }
             (None, None) => return Err(invalid("it is empty".to_owned())),
         };
-        let (mut not_before, mut not_after) = (i64::MIN, i64::MAX);
-        for certificate in &chain {
-            let parsed = identity::parse(certificate).map_err(|e| invalid(e.to_string()))?;
-            not_before = not_before.max(parsed.validity().not_before.timestamp());
-            not_after = not_after.min(parsed.validity().not_after.timestamp());
-        }
         if let Some(other) = anchors.other_cluster(&identity.cluster) {
             return Err(CredentialsError::OtherCluster {
                 ca: ca.to_owned(),
@@ -338,13 +339,16 @@ impl Credentials {
             });
         }
 
-        let (certified, _) = certify(cert, key)?;
+        let (certified, key_der) = certify(cert, key)?;
+        let latest = StoredCertificate::new(chain, key_der).map_err(invalid)?;
         let credentials = Self {
             identity,
             certified: Arc::new(certified),
             anchors,
-            not_before,
-            not_after,
+            not_before: latest.not_before,
+            not_after: latest.not_after,
+            stored: latest.with_former(key),
+            selected: 0,
             ca_path: ca.to_owned(),
             cert_path: cert.path.to_owned(),
             attachment: None,

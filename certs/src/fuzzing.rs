@@ -80,7 +80,11 @@ fuzz_target!(
             RequestedLeaf::from_pem(cert).is_ok(),
         ));
         let is_authority = Authority::from_pem(cert, key).is_ok();
-        assert!(Credentials::from_pem(ca, cert, key).is_err() || !is_authority);
+        if let Ok(credentials) = Credentials::from_pem(ca, cert, key) {
+            assert!(!is_authority);
+            let earlier = credentials.at(credentials.not_before() - 1);
+            assert_eq!(earlier.identity(), credentials.identity());
+        }
     }
 );
 
@@ -101,14 +105,11 @@ fn credential_files(is_enrolment: bool) -> Option<String> {
         authority.issue_with(&request, &terms)
     };
     let issued = issued.ok()?;
-    Some(
-        [
-            issued.cert_pem.as_str(),
-            issued.key_pem.as_str(),
-            authority.ca_pem(),
-        ]
-        .join("\0"),
-    )
+    let texts = [authority.ca_pem(), &issued.cert_pem, &issued.key_pem];
+    let [ca, cert, key] = texts.map(str::as_bytes);
+    let former = Credentials::from_pem(ca, cert, key).map(|credentials| credentials.former_pem());
+    let keys = issued.key_pem + &former.unwrap_or_default();
+    Some([issued.cert_pem.as_str(), &keys, authority.ca_pem()].join("\0"))
 }
 
 fn leaf(is_enrolment: bool) -> Option<Vec<u8>> {

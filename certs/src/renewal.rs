@@ -8,7 +8,7 @@ use std::{fmt, io};
 
 use rustls::SignatureScheme;
 use rustls_pki_types::pem::PemObject;
-use rustls_pki_types::{CertificateSigningRequestDer, PrivateKeyDer, UnixTime};
+use rustls_pki_types::{CertificateSigningRequestDer, UnixTime};
 
 pub use self::signing::Applicant;
 use crate::credentials::{Pem, certify};
@@ -75,7 +75,12 @@ impl Renewal {
         cert_pem: &str,
         now: UnixTime,
     ) -> Result<Renewed, RenewalError> {
-        let (path, key_pem) = (Path::new("new certificate"), self.csr.key_pem());
+        let path = Path::new("new certificate");
+        let mut key_pem = self.csr.key_pem().to_owned();
+        // An enrolment certificate is no identity to return to, and other machines share its key.
+        if current.enrolment().is_none() {
+            key_pem += &current.former_pem();
+        }
         let received = Pem::new(path, cert_pem.as_bytes())
             .certificates()
             .map_err(bad_answer)?;
@@ -111,7 +116,7 @@ impl Renewal {
         }
         Ok(Renewed {
             cert_pem,
-            key_pem: key_pem.to_owned(),
+            key_pem,
             credentials,
         })
     }
@@ -152,7 +157,7 @@ pub struct Renewed {
     pub credentials: Credentials,
     /// The certificate in PEM, followed by any intermediates.
     pub cert_pem: String,
-    /// The private key in PEM (PKCS #8).
+    /// The private key in PEM (PKCS #8), followed by blocks with the former certificates and their keys.
     pub key_pem: String,
 }
 
@@ -173,7 +178,7 @@ impl Renewed {
         let (_, previous) = certify(Pem::new(cert, &read(cert)?), Pem::new(key, &read(key)?))
             .map_err(io::Error::other)?;
         // The new key comes first, because other programs read only one.
-        let both = format!("{}{}", self.key_pem, key_pem(&previous));
+        let both = format!("{}{}", self.key_pem, chain::der_key_to_pem(&previous));
         replace_file(key, both.as_bytes())?;
         replace_file(cert, self.cert_pem.as_bytes())
     }
@@ -185,7 +190,7 @@ impl Renewed {
 pub fn select_key(cert: &[u8], keys: Vec<u8>) -> Vec<u8> {
     let path = Path::new("");
     match certify(Pem::new(path, cert), Pem::new(path, &keys)) {
-        Ok((_, key)) => key_pem(&key).into_bytes(),
+        Ok((_, key)) => chain::der_key_to_pem(&key).into_bytes(),
         Err(_) => keys,
     }
 }
@@ -228,15 +233,6 @@ fn signed_bytes(csr_pem: &str) -> Result<Vec<u8>, RenewalError> {
     let der = CertificateSigningRequestDer::from_pem_slice(csr_pem.as_bytes())
         .map_err(|error| bad_request(crate::describe_pem_error(&error)))?;
     Ok([CONTEXT, der.as_ref()].concat())
-}
-
-fn key_pem(key: &PrivateKeyDer<'_>) -> String {
-    let label = match key {
-        PrivateKeyDer::Pkcs1(_) => "RSA PRIVATE KEY",
-        PrivateKeyDer::Sec1(_) => "EC PRIVATE KEY",
-        PrivateKeyDer::Pkcs8(_) | _ => "PRIVATE KEY",
-    };
-    chain::encode(label, key.secret_der())
 }
 
 #[cfg(test)]

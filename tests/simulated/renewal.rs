@@ -14,4 +14,5 @@ mod reported;
 mod spread;
 mod support;
 mod tokens;
+mod wrong_clock;
 mod year;

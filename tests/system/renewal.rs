@@ -7,6 +7,7 @@ mod files;
 mod lifetimes;
 mod maintenance;
 mod restricted;
+mod wrong_clock;
 
 use std::fs;
 use std::net::SocketAddr;

@@ -15,7 +15,7 @@ pub(super) const CERTIFICATES_MAX: usize = 16;
 #[derive(Clone, Copy)]
 pub(crate) struct Pem<'a> {
     pub(super) path: &'a Path,
-    content: &'a [u8],
+    pub(super) content: &'a [u8],
 }
 
 impl<'a> Pem<'a> {

@@ -8,6 +8,7 @@ use super::*;
 use crate::csr::RequestedLeaf;
 use crate::{Authority, Identity, Inspection, Issued, Kind, Request, Signed, Terms, Validity};
 
+mod former;
 mod terms;
 
 fn day(number: u64) -> UnixTime {
@@ -158,7 +159,7 @@ fn saved_keys_fit_both_certificates_and_keep_mode_and_links() {
         renewed.save(&cert, &link).unwrap();
         assert_eq!(fs::read_to_string(&cert).unwrap(), renewed.cert_pem);
         let keys = fs::read_to_string(&key).unwrap();
-        assert_eq!(keys.matches("BEGIN").count(), 2);
+        assert_eq!(keys.matches("BEGIN PRIVATE KEY").count(), 2);
         for cert in [&issued.cert_pem, &renewed.cert_pem] {
             Credentials::from_pem(
                 authority.ca_pem().as_bytes(),

@@ -18,6 +18,7 @@ labels! {
         /// Normal in a cluster without a signer, which only the proxy can recognize.
         SignerUnreachable = "signer_unreachable",
         RestartPending = "restart_pending",
+        FutureCertificate = "future_certificate",
     }
     pub const ALL;
 }

@@ -15,6 +15,7 @@ fn each_kind_has_its_bit() {
         ("renewal_unsaved", "10"),
         ("signer_unreachable", "20"),
         ("restart_pending", "40"),
+        ("future_certificate", "80"),
     ] {
         let problems = AgentProblems::from_iter(AgentProblem::named(name));
         let frame = Connections::default().with_problems(problems);

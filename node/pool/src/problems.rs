@@ -75,5 +75,6 @@ const fn own_kind(problem: AgentProblem) -> KnownKind {
         AgentProblem::RenewalFailed | AgentProblem::SignerUnreachable => KnownKind::RenewalFailed,
         AgentProblem::RenewalUnsaved => KnownKind::RenewalUnsaved,
         AgentProblem::RestartPending => KnownKind::RestartPending,
+        AgentProblem::FutureCertificate => KnownKind::FutureCertificate,
     }
 }

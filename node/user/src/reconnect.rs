@@ -166,6 +166,7 @@ impl Reconnector {
     /// Tries until a connection is open, or no attempt can succeed.
     async fn connect(&mut self) -> Result<Accepted, GaveUp> {
         loop {
+            self.follow_clock();
             let mut changes = self.context.credentials.changes();
             while self.context.ended_login().is_some() {
                 // The clock may also be corrected.
@@ -326,6 +327,15 @@ impl Reconnector {
         if self.unreachable.should_report(causes) {
             self.context
                 .report(&Event::Unreachable { failures, retry_in });
+        }
+    }
+
+    /// Returns to a former certificate while the last one is not valid yet, and to the last one once it is.
+    fn follow_clock(&self) {
+        let current = self.context.credentials.now();
+        let chosen = current.at(self.context.clock.unix_time());
+        if chosen.chain() != current.chain() {
+            self.context.credentials.replace(chosen);
         }
     }
 

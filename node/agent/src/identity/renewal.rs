@@ -112,6 +112,11 @@ impl RenewingNode for RenewingAgent {
             .set_described(AgentProblem::RenewalUnsaved, what);
     }
 
+    fn set_future_warning(&self, warning: Option<String>) {
+        let problems = &self.0.pool.problems;
+        problems.set_described(AgentProblem::FutureCertificate, warning);
+    }
+
     fn set_failure(&self, error: Option<&AttemptError>) {
         let problems = &self.0.pool.problems;
         let is_unreachable = matches!(error, Some(AttemptError::Unreachable(_)));

@@ -85,7 +85,7 @@ enum Verb {
     Sso(sso::SsoArgs),
     /// Let people use accounts of this host over ssh, with their login by single sign-on and no key of their own.
     Ssh(ssh::SshArgs),
-    /// Issue the expired certificates of this host's proxy and signer again. Run it on the host with the CA key.
+    /// Replace the certificates of this host's proxy and signer if they have expired or are not valid yet. Run it on the host with the CA key.
     Renew(renew::RenewArgs),
     /// Stop and delete the Windows service of an agent, with its files and its key.
     Remove(service::remove::RemoveArgs),

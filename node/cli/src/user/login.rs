@@ -344,10 +344,11 @@ fn check_same_user(stored: &Credentials, new: &Credentials) -> Result<(), CliErr
     )))
 }
 
-/// Whether the stored credentials are newer than those of a file, and trust all its authorities.
+/// Whether the stored credentials are valid already, are newer than those of a file, and trust all its authorities.
 fn supersedes(stored: &Credentials, file: &Credentials) -> bool {
     // The starts come first, because an operator can replace a certificate with a shorter one.
     (stored.not_before(), stored.not_after()) > (file.not_before(), file.not_after())
+        && stored.not_before() <= WallClock::system().unix_time()
         && !stored.terms().is_sso
         && file
             .authority_keys()

@@ -14,6 +14,7 @@ pub fn description(kind: AgentProblem) -> &'static str {
         AgentProblem::RenewalUnsaved => "a renewed certificate that is not saved",
         AgentProblem::SignerUnreachable => "a renewal that did not reach the signer",
         AgentProblem::RestartPending => "changes of the config that need a restart",
+        AgentProblem::FutureCertificate => "a certificate that is not valid yet",
     }
 }
 
@@ -36,6 +37,9 @@ pub fn remedy(kind: AgentProblem) -> &'static str {
         }
         AgentProblem::RestartPending => {
             "restart the agent, or undo the changes; its log names the keys"
+        }
+        AgentProblem::FutureCertificate => {
+            "correct the clocks of the agent and the signer; then wait for the agent's next renewal, or give it a new certificate (for the signer: `mesh setup renew`)"
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Warnings about certificates that expire soon.
+//! Warnings about certificates that expire soon, or are not valid yet.
 
 use certs::{Credentials, format_utc};
 
@@ -55,6 +55,24 @@ pub fn own_warning(not_before: i64, not_after: i64, now: i64) -> Option<String> 
         not_after,
     }
     .warning(now)
+}
+
+/// Describes the last issued certificate if it is not valid yet, and the former one that `credentials` use instead.
+pub fn future_warning(credentials: &Credentials, now: i64) -> Option<String> {
+    let start = credentials.latest_not_before();
+    if now >= start {
+        return None;
+    }
+    let consequence = if credentials.not_before() == start {
+        "no former one is valid".to_owned()
+    } else {
+        let end = format_utc(credentials.not_after());
+        format!("a former one is in use, which expires at {end}")
+    };
+    Some(format!(
+        "the last issued certificate is not valid before {}, so a clock is or was wrong; {consequence}",
+        format_utc(start)
+    ))
 }
 
 #[cfg(test)]

@@ -13,6 +13,7 @@ use crate::checker::Checker;
 use crate::join::{JoinFile, JoinFileError};
 use crate::origins::Origin;
 use crate::role::Role;
+use crate::setup_layout::renew_command;
 use crate::values::parse_dial_address;
 
 const KEY: &str = "join";
@@ -121,19 +122,23 @@ fn read(
         }
     };
     let [ca, cert, key] = [&file.ca, &file.cert, &file.key].map(String::as_bytes);
-    match Credentials::from_join_file(path, ca, cert, key)
-        .and_then(|credentials| check_time(check, credentials))
-    {
+    let mut remedy =
+        "make a new file with `mesh certs bundle`, or check this host's clock".to_owned();
+    let checked = Credentials::from_join_file(path, ca, cert, key).and_then(|credentials| {
+        if check.now < credentials.not_before()
+            && let Some(command) = renew_command(path, credentials.identity())
+        {
+            remedy = format!("check this host's clock, and then run `{command}`");
+        }
+        check_time(check, &credentials)
+    });
+    match checked {
         Ok(credentials) => {
             for address in &file.proxies {
                 parse_dial_address(check, KEY, address)?;
             }
             Some((credentials, file))
         }
-        Err(error) => check.reject(
-            KEY,
-            CredentialsProblem::of(&error, path, path).what,
-            "make a new file with `mesh certs bundle`, or check this host's clock",
-        ),
+        Err(error) => check.reject(KEY, CredentialsProblem::of(&error, path, path).what, remedy),
     }
 }

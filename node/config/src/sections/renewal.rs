@@ -146,10 +146,12 @@ impl CredentialFiles {
 }
 
 /// The certificates that a running node has renewed. Its files may still contain one of them.
+///
+/// Credentials count by their last issued certificate, which the files show, even while they use a former one.
 #[derive(Debug, Clone, Default)]
 pub struct ReplacedCertificates {
     hashes: Vec<Digest>,
-    /// The result of the last renewal.
+    /// The result of the last renewal, or of a later return to a former certificate.
     latest: Option<Arc<Credentials>>,
 }
 
@@ -160,13 +162,13 @@ impl ReplacedCertificates {
             self.hashes.remove(1);
         }
         self.hashes
-            .extend(old.chain().first().map(|leaf| digest_of(leaf)));
+            .extend(old.latest_leaf().map(|leaf| digest_of(leaf)));
         self.latest = Some(Arc::new(new.clone()));
     }
 
     /// Returns the latest certificate with the authorities of `loaded`, if it replaces that of `loaded` and they trust it.
     pub fn successor(&self, loaded: &Credentials) -> Option<Credentials> {
-        let leaf = loaded.chain().first()?;
+        let leaf = loaded.latest_leaf()?;
         let latest = self.latest.as_ref().filter(|_| self.contains_leaf(leaf))?;
         latest.with_authorities_of(loaded).ok()
     }

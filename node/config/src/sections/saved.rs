@@ -140,7 +140,7 @@ pub(super) fn prefer_saved(
     let name = if let Some(Enrolment { prefix, .. }) = &enrolment {
         format!("{ENROLLED_FILE_PREFIX}{}.join", prefix.name)
     } else {
-        renewed_file_name(configured.credentials.chain().first()?)
+        renewed_file_name(configured.credentials.latest_leaf()?)
     };
     let mut file = StateFile {
         path: directory.join(&name),
@@ -194,7 +194,7 @@ pub(super) fn prefer_saved(
         fitting.ok()
     });
     // A device without a battery starts with a clock in the past, which must not cost it its identity.
-    let saved = match saved.map(|saved| check_time(check, saved)).transpose() {
+    let saved = match saved.map(|saved| check_time(check, &saved)).transpose() {
         Ok(saved) => saved,
         Err(error) => {
             let problem = CredentialsProblem::of(&error, &source, &source);
@@ -234,7 +234,7 @@ fn fit(
         return Err(Misfit::OtherCluster);
     }
     // With an expired file, too, the error about the saved certificate is the more useful one.
-    if now > saved.renewable_until() && now <= configured.not_after() {
+    if now > saved.at(now).renewable_until() && now <= configured.not_after() {
         return Err(Misfit::Expired);
     }
     saved

@@ -88,7 +88,7 @@ pub(super) fn load(check: &mut Checker<'_>) -> Option<LoadedCredentials> {
     ];
     let credentials =
         Credentials::from_read_files([(&ca, &pems[0]), (&cert, &pems[1]), (&key, &pems[2])]);
-    match credentials.and_then(|credentials| check_time(check, credentials)) {
+    match credentials.and_then(|credentials| check_time(check, &credentials)) {
         Ok(credentials) => Some(LoadedCredentials {
             credentials,
             files: CredentialFiles::Separate { cert, key },
@@ -103,12 +103,13 @@ pub(super) fn load(check: &mut Checker<'_>) -> Option<LoadedCredentials> {
     }
 }
 
-/// Checks that the authority has not expired, and that the certificate's validity has begun.
-/// [`LoadedCredentials::for_role`] checks its end.
+/// Chooses the certificate for the current time. Checks that its validity has begun, and that the authority has not
+/// expired. [`LoadedCredentials::for_role`] checks its end.
 pub(super) fn check_time(
     check: &Checker<'_>,
-    credentials: Credentials,
+    credentials: &Credentials,
 ) -> Result<Credentials, CredentialsError> {
+    let credentials = credentials.at(check.now);
     let at = if check.now > credentials.authority_not_after() {
         check.now
     } else if check.accepts_future {

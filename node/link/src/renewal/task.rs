@@ -61,6 +61,9 @@ pub trait RenewingNode: Send + Sync {
     /// Receives the validity of the certificate in the files when they lack the renewed one, and `None` when that ends.
     fn set_outdated_files(&self, _lifetime: Option<Lifetime>) {}
 
+    /// Repeatedly receives the result of [`expiry::future_warning`].
+    fn set_future_warning(&self, _warning: Option<String>) {}
+
     /// Repeatedly receives the error of the last attempt for the current certificate, while further ones will follow.
     fn set_failure(&self, _error: Option<&AttemptError>) {}
 }
@@ -102,6 +105,15 @@ impl CertificateState {
         }
     }
 
+    /// Begins again with another certificate. A change among those of one file does not alter whether that is saved.
+    fn replace(&mut self, credentials: Arc<Credentials>) {
+        let old = std::mem::replace(self, Self::new(credentials));
+        if old.credentials.latest_leaf() == self.credentials.latest_leaf() {
+            self.unsaved = old.unsaved;
+            self.is_volatile = old.is_volatile;
+        }
+    }
+
     fn handle_saved(&mut self, written: &CredentialFiles, settings: &RenewalSettings) {
         self.is_volatile = settings.is_volatile(written);
         if self.is_volatile {
@@ -134,10 +146,24 @@ impl<N: RenewingNode> Renewer<N> {
         let mut saved = Lifetime::of(&state.credentials);
         let mut outdated_files = None;
         loop {
-            let (current, settings) = (self.node.credentials(), self.node.settings());
-            if current.chain() != state.credentials.chain() {
-                state = CertificateState::new(current);
+            let now = self.clock.unix_time();
+            if let Err(error) = self.follow_clock(now)
+                && state.warnings.should_report("clock")
+            {
+                tracing::warn!(target: LOG_TARGET, %error, "cannot change to the certificate that is valid now");
             }
+            let current = self.node.credentials();
+            let settings = self.node.settings();
+            let future = expiry::future_warning(&current, now);
+            if current.chain() != state.credentials.chain() {
+                state.replace(current);
+            }
+            if let Some(warning) = &future
+                && state.warnings.should_report("future")
+            {
+                tracing::warn!(target: LOG_TARGET, "{warning}: check the clocks of this host and the signer");
+            }
+            self.node.set_future_warning(future);
             let is_durable = state.unsaved.is_none() && !state.is_volatile;
             if is_durable {
                 saved = Lifetime::of(&state.credentials);
@@ -146,7 +172,6 @@ impl<N: RenewingNode> Renewer<N> {
             if std::mem::replace(&mut outdated_files, outdated) != outdated {
                 self.report_outdated_files(outdated);
             }
-            let now = self.clock.unix_time();
             let is_expired = now > state.usable_until;
             if is_expired && state.warnings.should_report("expired") {
                 let (what, remedy) = expired_text(&state.credentials, settings.files.as_ref(), &[]);
@@ -201,6 +226,19 @@ impl<N: RenewingNode> Renewer<N> {
                 .min(CLOCK_INTERVAL);
             let _ = tokio::time::timeout(wait, changes.changed()).await;
         }
+    }
+
+    /// Returns to a former certificate while the last one is not valid yet, and to the last one once it is.
+    fn follow_clock(&self, now: i64) -> Result<(), String> {
+        let mut replaced = self.history.lock();
+        let current = self.node.credentials();
+        let chosen = current.at(now);
+        if chosen.chain() != current.chain() {
+            self.node.install(Arc::new(chosen.clone()))?;
+            // A reload must not undo this.
+            replaced.insert(&current, &chosen);
+        }
+        Ok(())
     }
 
     /// The next start needs the certificate in the files, so its expiry must remain visible.

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use mesh_config::api::admin_api::{KnownKind, Problem};
 use mesh_config::api::expiry::Lifetime;
+use mesh_config::api::expiry::future_warning;
 use mesh_link::observe::problems::{
     dropped_log_lines, expiring_certificates, listed, slow_readers,
 };
@@ -52,6 +53,16 @@ impl ProxyReporter {
         }
     }
 
+    fn future_certificate(&self, now: i64) -> Option<Problem> {
+        Some(Problem::new(
+            KnownKind::FutureCertificate,
+            future_warning(&self.settings.config().common.credentials, now)?,
+            "correct the clocks of this host and the signer; then run `mesh setup renew` if the CA key is on this host, \
+             or give the proxy a new certificate, or wait for its next renewal"
+                .into(),
+        ))
+    }
+
     /// Like [`Self::problems`], for these members and missing agents.
     pub(super) fn problems_among(
         &self,
@@ -86,6 +97,7 @@ impl ProxyReporter {
         problems.extend(slow_readers(&self.router.budget));
         problems.extend(dropped_log_lines());
         problems.extend(self.acme.problems());
+        problems.extend(self.future_certificate(now));
         problems.extend(expiring_certificates(
             &self.env.node_metrics.certificate_lifetimes(),
             now,

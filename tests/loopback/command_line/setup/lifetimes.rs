@@ -74,6 +74,33 @@ fn only_a_new_cluster_gets_lifetimes_and_all_commands_use_them() -> Result {
 }
 
 #[test]
+fn renew_replaces_certificates_that_are_not_valid_yet() -> Result {
+    let temporary = tempfile::tempdir()?;
+    let dir = temporary.path();
+    expect(dir, &cluster(free_port()?.port())?, 0, "wrote")?;
+    let authority = Authority::load(&dir.join("first/signer"))?;
+    let now = Validity::days(1)?.not_before() + BACKDATED_SECS;
+    let future = Validity::between(now + 45 * 86_400, now + 135 * 86_400)?;
+    for (file, kind, name) in [
+        (PROXY, Kind::Proxy, "proxy-1"),
+        (SIGNER, Kind::Agent, "signer"),
+    ] {
+        let issued = authority.issue(&Request::new(kind, name.parse()?, future))?;
+        let mut join = JoinFile::read(&dir.join(file)).map_err(anyhow::Error::msg)?;
+        join.cert = issued.cert_pem;
+        join.key = issued.key_pem;
+        fs::write(dir.join(file), join.to_text("")?)?;
+    }
+    let check = "config check --config first/proxy-1.toml";
+    expect(dir, check, 2, "`mesh setup renew --dir /")?;
+    expect(dir, "setup renew --dir first", 0, "is not valid before")?;
+    expect(dir, check, 0, "proxy-1")?;
+    expect(dir, &format!("config check --join {SIGNER}"), 0, "signer")?;
+    assert_eq!([days(dir, SIGNER)?, days(dir, PROXY)?], [400, 90]);
+    Ok(())
+}
+
+#[test]
 fn renew_replaces_the_expired_certificates_of_this_host_and_no_others() -> Result {
     let temporary = tempfile::tempdir()?;
     let dir = temporary.path();

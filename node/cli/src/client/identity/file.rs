@@ -101,7 +101,8 @@ impl IdentityFile {
             return Ok((credentials, file.proxies));
         }
         let [ca, cert, key] = separate_files(&self.path);
-        Ok((Credentials::read(&ca, &cert, &key)?, Vec::new()))
+        let credentials = Credentials::read(&ca, &cert, &key)?;
+        Ok((credentials.at(WallClock::system().unix_time()), Vec::new()))
     }
 
     /// Returns the texts of a user's identity. An error begins with the file.
@@ -222,7 +223,7 @@ fn check_join(
     }
     let [ca, cert, key] = [&file.ca, &file.cert, &file.key].map(String::as_bytes);
     let credentials = Credentials::from_embedded_pem(path, ca, cert, key)?;
-    Ok((file, credentials))
+    Ok((file, credentials.at(WallClock::system().unix_time())))
 }
 
 fn require_user(

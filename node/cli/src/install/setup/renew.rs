@@ -1,5 +1,5 @@
-//! `mesh setup renew`: issues the expired certificates of this host's proxies and signer again. Neither can renew
-//! without the other.
+//! `mesh setup renew`: issues the certificates of this host's proxies and signer again if they have expired or are not
+//! valid yet. Neither can renew without the other.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -27,7 +27,7 @@ pub(super) struct RenewArgs {
     /// The directory that `mesh setup cluster` was given. The command then starts nothing.
     #[arg(long)]
     dir: Option<PathBuf>,
-    /// Name the files that have expired, but change nothing.
+    /// Name the files that need a new certificate, but change nothing.
     #[arg(long)]
     dry_run: bool,
 }
@@ -71,7 +71,7 @@ pub(super) fn run(args: &RenewArgs) -> Result<(), CliError> {
     execute(plan, &host, &options)
 }
 
-/// Plans a new join file and a restart, if the file at `path` has expired. `proxy` is `None` for the signer.
+/// Plans a new join file and a restart, if the file at `path` is not valid now. `proxy` is `None` for the signer.
 fn add(
     plan: &mut Plan,
     issuer: &Issuer,
@@ -101,7 +101,8 @@ fn add(
             "it has the certificate of {identity}; replace it with a file of `mesh certs bundle proxy`"
         )));
     }
-    if clock.unix_time() <= old.not_after() {
+    let now = clock.unix_time();
+    if (old.not_before()..=old.not_after()).contains(&now) {
         old.check_time(clock.tls_time()).map_err(failed)?;
         plan.next += &format!(
             "{} is still valid, until {}\n",
@@ -110,7 +111,15 @@ fn add(
         );
         return Ok(());
     }
-    let new = renew(issuer, &old, clock.tls_time()).map_err(|error| {
+    if now < old.not_before() {
+        plan.notices.push(format!(
+            "the certificate in {} is not valid before {}; this host's clock shows {}: if that is wrong, correct it and repeat this command",
+            path.display(),
+            format_utc(old.not_before()),
+            format_utc(now)
+        ));
+    }
+    let new = renew(issuer, &old.at(now), clock.tls_time()).map_err(|error| {
         let hint = issuer
             .mismatch
             .iter()

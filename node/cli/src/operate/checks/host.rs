@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use certs::format_utc;
 use futures_util::stream::{self, StreamExt as _};
-use mesh_config::api::expiry::Lifetime;
+use mesh_config::api::expiry::{Lifetime, future_warning};
 use mesh_config::{AgentBase, CommonSpec, DefaultShards, NodeSpec, RoleBase};
 use mesh_io::clock::WallClock;
 use mesh_io::net::{self, Network as _, connector};
@@ -36,6 +36,10 @@ pub struct OpenFiles {
 /// warns of that.
 pub(super) fn certificate(common: &CommonSpec, clock: &WallClock) -> Option<Finding> {
     let credentials = &common.credentials;
+    if let Some(found) = future_warning(credentials, clock.unix_time()) {
+        let remedy = "correct the clocks of this host and the signer; then wait for the next renewal, or replace the certificate";
+        return Some(Finding::warning("certificate", found, remedy));
+    }
     let warning = Lifetime::of(credentials).warning(clock.unix_time());
     warning.is_none().then(|| {
         let found = format!(

@@ -28,20 +28,20 @@ pub(super) fn run(args: &UserArgs) -> Result<(), CliError> {
             Ok(())
         })?;
     }
-    let (pem, credentials) = identity.file.read_pem().map_err(CliError::Failed)?;
+    let (_, credentials) = identity.file.read_pem().map_err(CliError::Failed)?;
     let now = WallClock::system().unix_time();
     let until = match LoginEnd::of(&credentials) {
         // A client that keeps running returns once for the warning, and then for the next login.
         Some(end) => end.unchanged_until(now).unwrap_or(now),
         None => cached_until(renewal::due(&credentials), credentials.not_after(), now),
     };
-    let key = certs::select_key(pem.cert.as_bytes(), pem.key.as_bytes().to_vec());
+    let (cert, key) = credentials.to_pem();
     let credential = json!({
         "apiVersion": API_VERSION,
         "kind": "ExecCredential",
         "status": {
-            "clientCertificateData": pem.cert,
-            "clientKeyData": String::from_utf8_lossy(&key),
+            "clientCertificateData": cert,
+            "clientKeyData": key,
             "expirationTimestamp": certs::format_utc(until),
         },
     });

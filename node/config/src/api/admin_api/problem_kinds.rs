@@ -62,6 +62,9 @@ kinds! {
     /// An ACME order failed, or a certificate or trusted CA has expired or [expires
     /// soon](../ALERTS.md#meshcertificateexpiressoon).
     Certificates = "certificates", Both;
+    /// The node's last certificate is [not valid yet](certificates.md#a-clock-that-was-ahead), because a clock is or was
+    /// wrong.
+    FutureCertificate = "future_certificate", Both;
     /// A limit of [certificates on demand](http.md#certificates-on-demand) is near, or has been reached.
     AcmeLimit = "acme_limit", Proxy;
     /// Streams of [slow readers](performance.md#slow-readers) were reset in the last five minutes.
