@@ -8,8 +8,6 @@ use mesh_harness::sim::{NodeId, World, run};
 use super::support::{DAY_SECS, issue, renewals, skip_hours, start_agent, start_signer};
 use crate::agents::support::listed;
 
-const PROBLEM: &str = "mesh_problems{kind=\"future_certificate\"}";
-
 async fn set_clocks(world: &World, nodes: &[NodeId], days: i64) {
     for node in nodes {
         world.set_clock_off(*node, days * DAY_SECS);
@@ -51,7 +49,11 @@ fn nodes_return_to_their_former_certificates_until_their_next_renewal() -> Resul
             world
                 .until("a new connection", |world| world.connections(late) > 0)
                 .await?;
-            assert_eq!(world.metrics(proxy)?.get(PROBLEM)?, 1.0);
+            let problems = world.proxy(proxy)?.reporter().problems();
+            let has_returned = problems
+                .iter()
+                .any(|problem| problem.what.contains("a former one is in use"));
+            assert!(has_returned, "{problems:?}");
             assert_eq!(listed(world, proxy, "a1")?.problems, ["future_certificate"]);
 
             skip_hours(world, 20 * 24).await;
