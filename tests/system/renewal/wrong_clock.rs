@@ -56,7 +56,7 @@ async fn each_kind_of_file_keeps_a_certificate_for_the_corrected_clock() -> Resu
     renew_users()?;
     clock.set_ahead(0)?;
     proxy.wait_for_log(RETURNED)?;
-    restart(&cluster, &mut proxy, "--config p1.toml")?;
+    restart(&cluster, &mut proxy, "--config p1.toml --join p1.join")?;
     for (line, agent) in &mut agents {
         restart(&cluster, agent, line)?;
         agent.wait_for_log(CONNECTED)?;
@@ -83,7 +83,7 @@ async fn each_kind_of_file_keeps_a_certificate_for_the_corrected_clock() -> Resu
     restart(
         &cluster,
         &mut proxy,
-        "--config p1.toml --set tls.deny=denied",
+        "--config p1.toml --join p1.join --set tls.deny=denied",
     )?;
     cluster.start(&with_state, "denied").map(drop)
 }
