@@ -23,7 +23,8 @@ use mesh_io::net::race::{Alternating, Race};
 use mesh_io::net::{SystemNetwork, resolve_address};
 use mesh_os::net::{UnixStream, destination};
 use mesh_proto::name::NodeName;
-use mesh_user::{GaveUp, UserClient, UserConfig};
+use mesh_proto::refusal::Reason;
+use mesh_user::{DialError, GaveUp, UserClient, UserConfig};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::net::TcpStream;
@@ -109,13 +110,19 @@ pub(crate) fn json(body: &impl Serialize) -> Option<Bytes> {
 /// A failed request.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ClientError {
-    /// No connection or no response.
+    /// No connection, or it has ended before the response.
     #[error("no node answers at {url}: {reason}; {remedy}")]
     Unreachable {
         url: String,
         reason: String,
         remedy: &'static str,
     },
+    /// The response has not arrived in time. The node may still run, and may have received the request.
+    #[error(
+        "the request to {url} timed out: {reason}; the node may hang or be overloaded, and may still carry the request \
+         out: read its log, and check the network to it"
+    )]
+    TimedOut { url: String, reason: String },
     /// No proxy accepts the identity, or it has expired.
     #[error(transparent)]
     Identity(GaveUp),
@@ -360,6 +367,10 @@ impl AdminClient {
                 }
             },
         };
+        let timed_out = |reason: String| ClientError::TimedOut {
+            url: self.url.clone(),
+            reason,
+        };
         let mut request = http::Request::builder()
             .method(method.clone())
             .uri(path)
@@ -383,9 +394,16 @@ impl AdminClient {
         };
         tokio::time::timeout(RESPONSE_DEADLINE, exchange)
             .await
-            .map_err(|_| unreachable(format!("no response within {RESPONSE_DEADLINE:?}")))?
-            .map_err(|error| match error.downcast::<GaveUp>() {
-                Ok(why) => ClientError::Identity(why),
+            .map_err(|_| timed_out(format!("no response within {RESPONSE_DEADLINE:?}")))?
+            .map_err(|error| match error.downcast::<DialError>() {
+                Ok(DialError::Ended(Some(why))) => ClientError::Identity(why),
+                Ok(
+                    error @ DialError::Refused {
+                        reason: Reason::Timeout,
+                        ..
+                    },
+                ) => timed_out(error.to_string()),
+                Ok(error) => unreachable(error.to_string()),
                 Err(error) => unreachable(format!("{error:#}")),
             })
     }
@@ -408,6 +426,19 @@ async fn connect(address: &str) -> io::Result<TcpStream> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_node_that_hangs_is_not_called_absent() {
+        let hanging = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = hanging.local_addr().unwrap();
+        let client = AdminClient::of_listener(&AdminListen::Tcp(address));
+
+        let error = client.get::<()>("/api/v1/status").await.unwrap_err();
+
+        let expected =
+            format!("the request to http://{address} timed out: no response within 30s;");
+        assert!(error.to_string().starts_with(&expected), "{error}");
+    }
 
     #[tokio::test]
     async fn for_each_continues_only_after_refusals() {

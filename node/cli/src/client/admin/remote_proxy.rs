@@ -55,8 +55,7 @@ impl RemoteProxy {
                 Ok(stream)
             }
             Err(DialError::NoProxy { .. }) if !failures.is_empty() => bail!(failures.join("; ")),
-            Err(DialError::Ended(Some(why))) => Err(why.into()),
-            Err(error) => bail!("{error}"),
+            Err(error) => Err(error.into()),
         }
     }
 

@@ -137,7 +137,7 @@ async fn find_server(
         ClientError::Refused { url, reason, .. } => CliError::Failed(format!(
             "the proxy at {url} does not report an ingress for kubectl ({reason}): upgrade the proxies to version 0.2 or later"
         )),
-        ClientError::Unreachable { .. } | ClientError::Identity(_) | ClientError::InvalidResponse { .. } => error.into(),
+        ClientError::Unreachable { .. } | ClientError::TimedOut { .. } | ClientError::Identity(_) | ClientError::InvalidResponse { .. } => error.into(),
     })?;
     if let Some(server) = &args.server {
         ingresses.sort_by_key(|ingress| {

@@ -181,6 +181,9 @@ impl Proxy {
             Err(ClientError::Unreachable { .. }) => {
                 Ok(Some(format!("{UNKNOWN}, because {name} is not running; {REMEDY}")))
             }
+            Err(ClientError::TimedOut { .. }) => {
+                Ok(Some(format!("{UNKNOWN}, because the request to {name} timed out; {REMEDY}")))
+            }
             Err(ClientError::Refused { .. } | ClientError::InvalidResponse { .. } | ClientError::Identity(_)) => {
                 Ok(Some(format!("{UNKNOWN}, because the admin listener of {name} refused; {REMEDY}")))
             }
