@@ -3,6 +3,7 @@
 mod admin_clients;
 mod agents;
 mod explain;
+mod probes;
 mod sites;
 mod trace;
 mod verbs;

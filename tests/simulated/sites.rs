@@ -9,6 +9,7 @@ mod grpc;
 mod hung;
 mod idle;
 mod monitoring;
+mod outages;
 mod ranking;
 mod replicas;
 mod support;

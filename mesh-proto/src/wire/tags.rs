@@ -177,6 +177,10 @@ tags! {
     /// unless a peer sent the dial.
     #[doc(hidden)]
     PUBLISHED = 12 => with_published_target, has_published_target: bool;
+
+    /// Whether the sender only tests that the target accepts connections, and neither sends nor expects bytes.
+    #[doc(hidden)]
+    CONNECT_ONLY = 13 => as_connect_only, is_connect_only;
 }
 
 tags! {

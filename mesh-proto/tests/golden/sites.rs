@@ -360,6 +360,9 @@ fn client_of_a_dial() {
         assert_eq!(dial.ext, [(12, vec![byte])]);
         assert_eq!(dial.has_published_target(), Some(is_published));
     }
+    let connect_only = dial.clone().as_connect_only();
+    assert_eq!(connect_only.ext, [(13, Vec::new())]);
+    assert!(connect_only.is_connect_only() && !dial.is_connect_only());
     let mut v6 = vec![0; 16];
     v6[15] = 1;
     for (address, bytes) in [("192.0.2.7", vec![192, 0, 2, 7]), ("::1", v6)] {

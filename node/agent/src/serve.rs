@@ -68,7 +68,9 @@ use self::access::AccessEntry;
 pub(crate) use self::context::ServeContext;
 use self::resume::NewStream;
 use self::revocation::{flow_revoked, stream_revoked};
-use self::targets::{Reached, TargetConnection, connect_flow, connect_target, is_exposed};
+use self::targets::{
+    Reached, TargetConnection, connect_flow, connect_target, is_exposed, probe_target,
+};
 use crate::identity::signer::sso::{self, SsoConnection};
 use crate::identity::signer::{self, Signer};
 
@@ -519,6 +521,13 @@ async fn connect<'a>(
 
     if let Some(socket) = context.embedded.connect(dial)? {
         return Ok(Destination::Embedded(socket));
+    }
+
+    // The ports of sessions and of `mesh share` are reached in ways of their own.
+    if dial.is_connect_only() && !is_exposed(context, &dial.target) && !context.share.is_enabled() {
+        return Box::pin(probe_target(context, &dial.target, started, deadline))
+            .await
+            .map(Destination::Socket);
     }
 
     // If the config has workloads, a developer session may serve the target. A probe bypasses the sessions and tests

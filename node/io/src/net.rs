@@ -177,6 +177,12 @@ pub trait Network: Send + Sync + fmt::Debug + 'static {
     /// Connects to a TCP address. The caller must limit the time.
     fn connect(&self, address: SocketAddr) -> BoxFuture<'_, io::Result<Box<dyn Socket>>>;
 
+    /// Checks that a TCP address accepts connections, if possible without one that its server notices. The caller must
+    /// limit the time. The default connects, and closes the connection.
+    fn probe(&self, address: SocketAddr) -> BoxFuture<'_, io::Result<()>> {
+        Box::pin(async move { self.connect(address).await.map(drop) })
+    }
+
     /// Connects to a Unix socket. The caller must limit the time.
     fn connect_unix<'a>(&'a self, path: &'a Path) -> BoxFuture<'a, io::Result<Box<dyn Socket>>>;
 

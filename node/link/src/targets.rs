@@ -10,6 +10,7 @@
 //! | method of [`Targets`] | purpose | resolves host names |
 //! |---|---|---|
 //! | [`connect`](Targets::connect) | opens a TCP or Unix connection | yes |
+//! | [`probe`](Targets::probe) | checks that such a connection can be opened | yes |
 //! | [`connect_flow`](Targets::connect_flow) | opens the UDP sockets of a *flow*, which is a dial for UDP | yes |
 //! | [`check`](Targets::check) | checks a target again when its stream is resumed | only without a peer address |
 //! | [`check_open`](Targets::check_open) | checks an open connection after a reload | no |
@@ -25,7 +26,7 @@ use std::{fmt, io};
 use futures_util::stream;
 use mesh_config::{ServiceConfig, WorkloadConfig, writable_volumes};
 use mesh_io::net::race::{Addresses as _, Alternating, Race};
-use mesh_io::net::{Network, Socket};
+use mesh_io::net::{Network, Socket, pipe};
 use mesh_proto::allow::AllowList;
 use mesh_proto::diagnosis::Diagnosis;
 use mesh_proto::name::NodeName;
@@ -100,6 +101,13 @@ impl From<TargetError> for Refused {
     }
 }
 
+/// What an attempt at a TCP address does.
+#[derive(Debug, Clone, Copy)]
+enum Attempt {
+    Connect,
+    Probe,
+}
+
 impl Targets<'_> {
     /// Connects to a target over TCP or a Unix socket.
     ///
@@ -112,10 +120,32 @@ impl Targets<'_> {
         target: &Target,
         until: Instant,
     ) -> Result<Box<dyn Socket>, TargetError> {
+        self.open(target, until, Attempt::Connect).await
+    }
+
+    /// Like [`Self::connect`], but only [probes](Network::probe) a TCP address. Its socket is then one in memory that
+    /// the other side has closed, so that a dial can end as any other does.
+    ///
+    /// # Errors
+    /// As [`Self::connect`].
+    pub async fn probe(
+        &self,
+        target: &Target,
+        until: Instant,
+    ) -> Result<Box<dyn Socket>, TargetError> {
+        self.open(target, until, Attempt::Probe).await
+    }
+
+    async fn open(
+        &self,
+        target: &Target,
+        until: Instant,
+        kind: Attempt,
+    ) -> Result<Box<dyn Socket>, TargetError> {
         let target = self.resolve_service(IpProtocol::Tcp, target)?;
         match target {
             Target::Address(address) if self.allow.permits_address(*address) => {
-                let connected = self.connect_tcp(*address).await;
+                let connected = self.connect_tcp(*address, kind).await;
                 connected.map_err(|error| self.failed(&target.to_string(), &error))
             }
             Target::Unix(path) if self.allow.permits_unix(path) => {
@@ -123,7 +153,9 @@ impl Targets<'_> {
                 connected.map_err(|error| unix_failure(target, &error))
             }
             Target::Address(_) | Target::Unix(_) => Err(self.not_allowed(target, "")),
-            Target::Host { host, port } => self.connect_host(target, host, *port, until).await,
+            Target::Host { host, port } => {
+                self.connect_host(target, host, *port, until, kind).await
+            }
             Target::Service(_) => Err(TargetError::new(
                 Reason::BadTarget,
                 "a service's address must not be another service",
@@ -259,8 +291,15 @@ impl Targets<'_> {
         Ok(TargetEnd::new(first, sockets.next(), route))
     }
 
-    async fn connect_tcp(&self, address: SocketAddr) -> io::Result<Box<dyn Socket>> {
-        let attempt = || self.network.connect(address);
+    async fn connect_tcp(&self, address: SocketAddr, kind: Attempt) -> io::Result<Box<dyn Socket>> {
+        let attempt = || match kind {
+            Attempt::Connect => self.network.connect(address),
+            Attempt::Probe => Box::pin(async move {
+                self.network.probe(address).await?;
+                let (socket, _closed) = pipe::pair();
+                Ok(socket)
+            }),
+        };
         self.attempts.connect(address, attempt).await
     }
 
@@ -291,7 +330,10 @@ impl Targets<'_> {
                     "the service `{name}` of {role} {node} has the protocol {}",
                     service.protocol
                 ),
-                format!("dial {}", service.protocol.ip_protocol().to(target)),
+                format!(
+                    "dial {}, which needs a port or forward of that protocol, or correct the `protocol` of its [[service]]",
+                    service.protocol.ip_protocol().to(target)
+                ),
             ),
             None => Diagnosis::new(
                 format!("{role} {node} has no service `{name}`"),
@@ -362,12 +404,13 @@ impl Targets<'_> {
         host: &HostName,
         port: u16,
         until: Instant,
+        kind: Attempt,
     ) -> Result<Box<dyn Socket>, TargetError> {
         let allowed = self.allowed_addresses(IpProtocol::Tcp, host, port).await?;
         let mut addresses = Alternating::default();
         addresses.add(allowed);
         let attempt = |address| async move {
-            tokio::time::timeout_at(until, self.connect_tcp(address))
+            tokio::time::timeout_at(until, self.connect_tcp(address, kind))
                 .await
                 .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
                 .map_err(|error| self.failed(&format!("{target} ({address})"), &error))

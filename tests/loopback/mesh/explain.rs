@@ -113,10 +113,6 @@ async fn explain_reports_each_step_and_the_remedy() -> Result {
     ensure!(found.steps[5].found.contains("proxy-1") && found.steps[7].seconds.is_some());
     ensure!(found.principal == format!("ingress:{}", fleet.proxies[1].http));
     // The command made a real dial, through both proxies and the agent.
-    probe::until("the target accepts a connection", || {
-        service.accepted() == 1
-    })
-    .await?;
     fleet.agents[0].process.wait_for_log(&found.trace)?;
     let found = explain(&fleet, &["--admin", &urls[0]], &["a1"], true)?;
     ensure!(

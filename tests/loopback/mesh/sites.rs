@@ -209,3 +209,76 @@ async fn states_certificates_and_ports_follow_the_running_proxy() -> Result {
     assert!(error.contains("this node is an agent"), "{error}");
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_service_of_the_other_protocol_is_named_with_its_remedy() -> Result {
+    let mut fleet = Fleet::new(1, 0)?;
+    let http = free_port()?;
+    let tcp = free_port()?;
+    let udp = free_port()?;
+    let right = free_port()?;
+    let config = format!(
+        "[[ingress]]\nkind = 'sites'\nlisten = '{http}'\n\
+         [[ingress]]\nkind = 'tcp'\nlisten = '{tcp}'\nagent = 'a1'\ntarget = 'service:vpn'\n\
+         [[ingress]]\nkind = 'udp'\nlisten = '{udp}'\nagent = 'a*'\ntarget = 'udp:service:game'\n\
+         [[ingress]]\nkind = 'udp'\nlisten = '{right}'\nagent = 'a1'\ntarget = 'udp:service:vpn'\n\
+         [[site]]\nname = 'vpn.test'\nagent = 'a1'\ntarget = 'service:vpn'\n"
+    );
+    fleet.start_proxy(0, 0, &config)?;
+    let target = free_port()?;
+    let services = format!(
+        "[[service]]\nname = 'vpn'\naddress = '{target}'\nprotocol = 'udp'\n\
+         [[service]]\nname = 'game'\naddress = '{target}'\n"
+    );
+    let agent = fleet.agent("a1", &fleet.addresses());
+    let _agent = agent.text(&services).connect()?;
+
+    fleet.until_status(0, &|status| {
+        status.matches("a1 offers the service").count() == 3
+    })?;
+    let url = fleet.proxies[0].url();
+    let (status, _) = fleet.exits(&["status", "--check", "--admin", &url], 1)?;
+    let table = sites(&fleet, &[], 0)?;
+    for (name, mistake, remedy) in [
+        (
+            format!("tcp:{tcp}"),
+            "over UDP, but the port is for TCP",
+            "[[ingress]] kind = \"udp\"",
+        ),
+        (
+            format!("udp:{udp}"),
+            "over TCP, but the port is for UDP",
+            "[[service]] protocol = \"udp\"",
+        ),
+        (
+            "vpn.test".to_owned(),
+            "over UDP, but a site needs TCP",
+            "give the site another target",
+        ),
+    ] {
+        assert_eq!(row(&table, &name)?[1], "unavailable");
+        assert!(
+            table.contains(&format!("{name}: a1 offers the service {mistake}; ")),
+            "{table}"
+        );
+        assert!(table.contains(remedy), "{table}");
+        assert!(
+            status.contains(mistake) && status.contains(remedy),
+            "{status}"
+        );
+    }
+    assert_eq!(row(&table, &format!("udp:{right}"))?[1], "ok");
+
+    let (steps, _) = fleet.exits(&["explain", "a1", "service:vpn", "--admin", &url], 1)?;
+    for text in [
+        "has the protocol udp",
+        "dial udp:service:vpn",
+        "correct the `protocol`",
+    ] {
+        assert!(steps.contains(text), "{steps}");
+    }
+    let site = format!("http://vpn.test:{}/", http.port());
+    let (steps, _) = fleet.exits(&["explain", &site, "--admin", &url], 1)?;
+    assert!(steps.contains("give the site another target"), "{steps}");
+    Ok(())
+}

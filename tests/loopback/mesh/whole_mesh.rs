@@ -82,10 +82,13 @@ async fn a_proxy_shows_the_problems_agents_traffic_and_times_of_another() -> Res
         echo.addr
     );
     fleet.start_proxy(1, 1, &config)?;
+    let socket = fleet.dir().join("target.sock");
+    let unix = format!("unix:{}", socket.display());
     let agent = |name: &str, proxy: usize, text: &str| {
-        let keys = "allow = ['127.0.0.1:*']\nconnection_count = 1\nrebalance = false";
+        let keys =
+            format!("allow = ['127.0.0.1:*', '{unix}']\nconnection_count = 1\nrebalance = false");
         let builder = fleet.agent(name, &[fleet.proxies[proxy].quic]);
-        builder.table("agent", keys).text(text).connect()
+        builder.table("agent", &keys).text(text).connect()
     };
     let service = format!("[[service]]\nname = 'web'\naddress = '{}'", web.addr);
     let (_near, mut far) = (agent("a1", 0, "")?, agent("b1", 1, &service)?);
@@ -123,14 +126,9 @@ async fn a_proxy_shows_the_problems_agents_traffic_and_times_of_another() -> Res
     );
     assert_eq!(row["proxies"], json!(["proxy-2"]));
 
-    // Only the queried proxy dials.
-    let target = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
-    command(
-        &fleet,
-        None,
-        &format!("explain a1 {}", target.local_addr()?),
-        0,
-    )?;
+    // Only the queried proxy dials. A TCP port would not notice either dial.
+    let target = tokio::net::UnixListener::bind(&socket)?;
+    command(&fleet, None, &format!("explain a1 {unix}"), 0)?;
     target.accept().await?;
     ensure!(target.into_std()?.accept().is_err(), "a second dial");
     let text = command(&fleet, None, "explain service:web", 0)?;

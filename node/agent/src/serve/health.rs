@@ -1,7 +1,7 @@
 //! Health checks of the agent's services.
 //!
 //! Several agents can offer the same service, and proxies prefer those at which it works. An agent therefore tests each
-//! service that has a `check` in its config: it opens a connection, and for an HTTP check also sends a `GET`.
+//! service that has a `check` in its config: it probes the port, or for an HTTP check sends a `GET`.
 //!
 //! The agent starts [`run`] as a background task, and [`Schedule`] decides when each check is due. The names of the
 //! failing services are published in [`HealthChecks`], from which the agent's connections report them to their proxies.
@@ -232,11 +232,16 @@ async fn check(
         is_own_config: Installer::of_agent() == Installer::None,
         reveals_dns: true,
     };
-    let socket = tokio::time::timeout_at(until, targets.connect(&service.address, until))
+    let connecting = async {
+        match kind {
+            HealthCheck::Http(_) => targets.connect(&service.address, until).await,
+            HealthCheck::Tcp => targets.probe(&service.address, until).await,
+        }
+    };
+    let socket = tokio::time::timeout_at(until, connecting)
         .await
         .with_context(late)?
         .map_err(|error| anyhow!(error.diagnosis))?;
-    // For any other kind of check, the open connection is enough.
     let HealthCheck::Http(http) = kind else {
         return Ok(());
     };

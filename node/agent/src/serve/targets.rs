@@ -67,6 +67,21 @@ pub(super) async fn connect_target(
         .inspect(|socket| socket.set_reset_on_close(true))
 }
 
+/// Like [`connect_target`], for a dial that carries no bytes.
+pub(super) async fn probe_target(
+    context: &ServeContext,
+    target: &Target,
+    started: Instant,
+    deadline: Duration,
+) -> Result<Box<dyn Socket>, Refused> {
+    let settings = DialSettings::of_dial(context, IpProtocol::Tcp, target)?;
+    let until = started + deadline;
+    timeout_at(until, settings.targets(context).probe(target, until))
+        .await
+        .map_err(|_| timed_out(target, deadline))?
+        .map_err(Refused::from)
+}
+
 /// Like [`connect_target`], for UDP.
 pub(super) async fn connect_flow(
     context: &ServeContext,

@@ -37,7 +37,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) use self::access::check_access;
 use self::dial::Prober;
 pub use self::host::OpenFiles;
-pub(crate) use self::host::connect;
+pub(crate) use self::host::probe;
 pub(crate) use self::ipv6::{IPV6_CHECK, check_ipv6};
 pub(crate) use self::names::{ANY_LABEL, check_public_name};
 pub(crate) use self::processes::connected_processes;

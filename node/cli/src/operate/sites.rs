@@ -1,11 +1,12 @@
 //! `mesh sites`: lists the sites and ports of the proxies.
 
+use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
 use clap::Args;
 use mesh_config::api::admin_api::{
-    AccessLevel, MeshSites, SiteAccess, SiteEntry, SiteList, SiteState, SiteTls, SiteTlsState,
-    SitesQuery,
+    AccessLevel, MeshSites, SiteAccess, SiteEntry, SiteList, SiteMistake, SiteState, SiteTls,
+    SiteTlsState, SitesQuery,
 };
 use mesh_io::escape;
 
@@ -15,7 +16,7 @@ use crate::client::admin::{AdminArgs, AdminClient, ClientError, with_query};
 use crate::terminal::error::CliError;
 use crate::terminal::table::{Tone, or_dash, span, toned_table};
 
-/// The most failed orders whose errors follow the table, because one cause can affect every site.
+/// The most mistakes, and the most errors of failed orders, that follow the table, because one cause can affect every site.
 const ERRORS_MAX: usize = 8;
 
 /// Arguments of `mesh sites`.
@@ -152,7 +153,8 @@ fn text(entries: &[(&SiteEntry, String)]) -> String {
         "ACCESS",
         at,
     ];
-    toned_table(headings, rows) + &failed_orders(entries.iter().map(|(entry, _)| *entry))
+    let entries = entries.iter().map(|(entry, _)| *entry);
+    toned_table(headings, rows) + &mistakes(entries.clone()) + &failed_orders(entries)
 }
 
 /// Returns a text such as `web-* (near; standby: spare, in use)`.
@@ -209,6 +211,24 @@ fn access_text(access: &SiteAccess) -> String {
         Some(detail) => format!("{level}: {detail}"),
         None => level.to_owned(),
     }
+}
+
+fn mistakes<'a>(entries: impl Iterator<Item = &'a SiteEntry>) -> String {
+    // An entry can have a row for each proxy.
+    let lines: BTreeSet<String> = entries
+        .filter_map(|entry| {
+            let SiteMistake { what, remedy } = entry.mistake.as_ref()?;
+            Some(format!("{}: {what}; {remedy}", label(entry)))
+        })
+        .collect();
+    let mut text = String::new();
+    for line in lines.iter().take(ERRORS_MAX) {
+        let _ = writeln!(text, "{}", escape::line(line));
+    }
+    if let more @ 1.. = lines.len().saturating_sub(ERRORS_MAX) {
+        let _ = writeln!(text, "{more} more have such a mistake, which --json lists");
+    }
+    text
 }
 
 fn failed_orders<'a>(sites: impl Iterator<Item = &'a SiteEntry>) -> String {

@@ -4,13 +4,14 @@
 //! `targets`.
 
 use std::io;
+use std::net::SocketAddr;
 
 use futures_util::stream;
 use rustls_pki_types::{InvalidDnsNameError, ServerName};
 use tokio_rustls::{TlsConnector, TlsStream};
 
 use super::race::{Alternating, Race};
-use super::{Network, Socket, resolve_address};
+use super::{BoxFuture, Network, Socket, resolve_address};
 
 /// The step of [`connect`] that failed.
 #[derive(Debug, thiserror::Error)]
@@ -40,21 +41,34 @@ pub async fn connect(
     address: &str,
     tls: Option<TlsConnector>,
 ) -> Result<Box<dyn Socket>, ConnectorError> {
-    let names = stream::iter([resolve_address(network, address).await]);
-    let socket = Race::TCP
-        .run(&mut Alternating::default(), names, |address| {
-            network.connect(address)
-        })
+    let socket = race(network, address, |address| network.connect(address))
         .await
-        .map_err(|mut errors| {
-            let no_address = || io::Error::new(io::ErrorKind::NotFound, "the name has no address");
-            errors.pop().unwrap_or_else(no_address)
-        })
         .map_err(ConnectorError::Tcp)?;
     match tls {
         Some(tls) => start_tls(socket, address, &tls).await,
         None => Ok(socket),
     }
+}
+
+/// Like [`connect`], but only [probes](Network::probe) the addresses.
+pub async fn probe(network: &dyn Network, address: &str) -> io::Result<()> {
+    race(network, address, |address| network.probe(address)).await
+}
+
+/// Returns the first success at an address of `address`, or else the last error.
+async fn race<'a, T>(
+    network: &dyn Network,
+    address: &str,
+    attempt: impl Fn(SocketAddr) -> BoxFuture<'a, io::Result<T>>,
+) -> io::Result<T> {
+    let names = stream::iter([resolve_address(network, address).await]);
+    Race::TCP
+        .run(&mut Alternating::default(), names, attempt)
+        .await
+        .map_err(|mut errors| {
+            let no_address = || io::Error::new(io::ErrorKind::NotFound, "the name has no address");
+            errors.pop().unwrap_or_else(no_address)
+        })
 }
 
 /// Makes the TLS handshake on a socket that leads to `address`.

@@ -43,6 +43,10 @@ impl Network for SystemNetwork {
         })
     }
 
+    fn probe(&self, address: SocketAddr) -> BoxFuture<'_, io::Result<()>> {
+        Box::pin(mesh_os::net::TcpStream::probe(address))
+    }
+
     fn connect_unix<'a>(&'a self, path: &'a Path) -> BoxFuture<'a, io::Result<Box<dyn Socket>>> {
         Box::pin(async move {
             let socket = SystemSocket::connect_unix(path).await?;

@@ -1,6 +1,7 @@
 //! A TCP connection that can end with a reset.
 
 use std::io::{self, IoSlice};
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
@@ -34,6 +35,33 @@ impl TcpStream {
             stream: system::Tcp::new(stream),
             resets: AtomicBool::new(false),
         }
+    }
+
+    /// Checks that `address` accepts TCP connections. The caller must limit the time.
+    ///
+    /// Some servers count a connection without a login as an error: MySQL and MariaDB block the client's host after 100 of
+    /// them. On Linux, the server's program therefore gets no connection. Its kernel answers the SYN, and then receives a
+    /// reset instead of the last packet of the handshake. Other systems cannot hold that packet back, and close in order.
+    ///
+    /// # Errors
+    /// Returns the error of the connection attempt.
+    pub async fn probe(address: SocketAddr) -> io::Result<()> {
+        let address = super::destination(address);
+        let socket = match address {
+            SocketAddr::V4(_) => tokio::net::TcpSocket::new_v4()?,
+            SocketAddr::V6(_) => tokio::net::TcpSocket::new_v6()?,
+        };
+        #[cfg(linux)]
+        {
+            let options = SockRef::from(&socket);
+            // The kernel then delays its ACK by 200 ms from the arrival of the SYN-ACK, whatever the round trip is. Best
+            // effort: some sandboxes lack the option, and the result is right without it.
+            if options.set_tcp_quickack(false).is_ok() {
+                // A FIN would acknowledge the SYN-ACK too.
+                let _ = options.set_linger(Some(Duration::ZERO));
+            }
+        }
+        socket.connect(address).await.map(drop)
     }
 
     /// Returns the socket, for its options and addresses.

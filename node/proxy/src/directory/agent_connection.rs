@@ -25,7 +25,7 @@ use mesh_link::observe::metrics::{GaugeGuard, NodeMetrics};
 use mesh_link::quic::identity;
 use mesh_proto::close::CloseCode;
 use mesh_proto::name::{AgentName, NodeName, ServiceName};
-use mesh_proto::target::{DialTarget, Target};
+use mesh_proto::target::{DialTarget, IpProtocol, Target};
 use mesh_proto::transport_selection::PacketTransport;
 use mesh_proto::wire::Service;
 use mesh_proto::wire::measured::{AgentLink, LinkQuality};
@@ -138,6 +138,14 @@ impl AgentConnection {
     pub(crate) fn offers(&self, name: &ServiceName) -> bool {
         let services = self.services.lock();
         services.iter().any(|service| service.is_named(name))
+    }
+
+    /// Like [`Self::offers`], for one protocol. A TCP and a UDP port of Kubernetes can have the same alias.
+    pub(crate) fn offers_over(&self, protocol: IpProtocol, name: &ServiceName) -> bool {
+        let services = self.services.lock();
+        services
+            .iter()
+            .any(|service| service.protocol.ip_protocol() == protocol && service.is_named(name))
     }
 
     /// The announced services that have an alias.

@@ -6,17 +6,18 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
+use mesh_config::api::admin_api::SiteMistake;
 use mesh_config::{AgentChoice, Site};
 use mesh_io::live::Live;
 use mesh_proto::name::{AgentName, NodeName};
-use mesh_proto::target::{DialTarget, IpProtocol, Target};
+use mesh_proto::target::{DialTarget, IpProtocol};
 use tokio::time::Instant;
 
 use super::gauges;
 use crate::acme::{Acme, CertificateState};
 use crate::context::environment::Environment;
 use crate::context::lifecycle::{Lifecycle, Phase};
-use crate::context::metrics::outcomes::{History, OutcomeCounters, Tally};
+use crate::context::metrics::outcomes::{History, Sample, Tally};
 use crate::context::settings::ProxySettings;
 use crate::directory::AgentDirectory;
 use crate::ingress::RunningPort;
@@ -34,7 +35,7 @@ const PAUSE_FACTOR: u32 = 20;
 #[serde(default)]
 pub(crate) struct SiteAgents {
     pub(crate) healthy: usize,
-    /// Connected here, but silent, without the service, or failing its check.
+    /// Connected here, but silent, without the service or its protocol, or failing its check.
     pub(crate) unhealthy: usize,
     /// Connected only to peers, or in another cluster, whatever their health. Alerts add up the proxies that hold them.
     pub(crate) remote: usize,
@@ -82,6 +83,8 @@ pub(crate) struct SiteHealth {
     /// The time from the first to the latest failure, while most requests fail.
     pub(crate) failing_for: Option<Duration>,
     pub(crate) certificate: CertificateState,
+    /// An agent that is connected here offers the service for the other protocol.
+    pub(crate) mistake: Option<SiteMistake>,
 }
 
 /// What earlier samples have shown about a site.
@@ -93,22 +96,12 @@ struct SiteRecord {
 }
 
 impl SiteRecord {
-    /// Takes the outcomes of a port. It has recovered after one success and a sample without failures, because one
-    /// connection can last for days.
-    fn port_tally(&mut self, outcomes: &OutcomeCounters) -> Tally {
-        let tally = outcomes.take(false, true);
-        if tally.failed == 0 && outcomes.is_last_served() && self.history.recent().mostly_fails() {
-            self.history = History::default();
-        }
-        tally
-    }
-
     /// Adds a sample, and returns the state after it.
     fn add(
         &mut self,
         (label, destination): (String, String),
         (agents, standby): (Option<SiteAgents>, Option<Standby>),
-        tally: Tally,
+        sample: Sample,
         is_monitored: bool,
         now: Instant,
     ) -> SiteHealth {
@@ -118,7 +111,7 @@ impl SiteRecord {
             let earlier = self.standby_fault.filter(|(earlier, _)| *earlier == fault);
             earlier.unwrap_or((fault, now))
         });
-        self.history.add(tally, now);
+        self.history.add(sample, now);
         // The site is reported as unavailable, and these failures must not outlast that.
         if agents == Some(SiteAgents::default()) {
             self.history = History::default();
@@ -141,6 +134,7 @@ impl SiteRecord {
             recent: self.history.recent(),
             failing_for: self.history.failing_for().filter(|_| is_monitored),
             certificate: CertificateState::Ok,
+            mistake: None,
         }
     }
 }
@@ -203,21 +197,27 @@ impl SiteMonitor {
             let key = (site.label.clone(), site.destination());
             let standby = site.standby.as_ref().map(ToString::to_string);
             let entry = by_destination.entry((key.1.clone(), standby));
-            let agents = *entry.or_insert_with(|| {
+            let (agents, mistake) = entry.or_insert_with(|| {
+                let Some(choice) = site.choice() else {
+                    return ((None, None), None);
+                };
                 let target = site.fixed_parts().1.map(|it| IpProtocol::Tcp.to(it));
-                site.choice()
-                    .map_or((None, None), |it| self.count(it, target.as_ref()))
+                let agents = self.count(choice, target.as_ref());
+                let agent =
+                    target.and_then(|target| self.find_wrong_protocol(choice, &target, agents.0));
+                (agents, agent.as_ref().map(mistake_of_site))
             });
             let mut record = earlier.remove(&key).unwrap_or_default();
             let outcomes = self.env.metrics.site_outcomes(&site.label);
             let counts_unsupported = site.target_http2 && !site.clients_choose_tls_name();
-            let tally = outcomes.map(|it| it.take(site.is_templated(), counts_unsupported));
+            let sample = outcomes.map(|it| it.take(site.is_templated(), counts_unsupported));
             sites.push(SiteHealth {
                 certificate: self.acme.state_of(&site.name, self.env.clock.unix_time()),
+                mistake: mistake.clone(),
                 ..record.add(
                     key.clone(),
-                    agents,
-                    tally.unwrap_or_default(),
+                    *agents,
+                    sample.unwrap_or_default(),
                     site.is_monitored,
                     now,
                 )
@@ -238,10 +238,15 @@ impl SiteMonitor {
         } in running.iter()
         {
             let key = (label.clone(), spec.destination());
-            let agents = self.count(spec.choice(), Some(&spec.targets.at(0)));
+            let target = spec.targets.at(0);
+            let agents = self.count(spec.choice(), Some(&target));
+            let agent = self.find_wrong_protocol(spec.choice(), &target, agents.0);
             let mut record = earlier.remove(&key).unwrap_or_default();
-            let tally = record.port_tally(outcomes);
-            ports.push(record.add(key.clone(), agents, tally, spec.is_monitored, now));
+            let sample = outcomes.take_of_port();
+            ports.push(SiteHealth {
+                mistake: agent.map(|agent| mistake_of_port(&agent, target.protocol)),
+                ..record.add(key.clone(), agents, sample, spec.is_monitored, now)
+            });
             records.insert(key, record);
             tokio::task::yield_now().await;
         }
@@ -254,11 +259,11 @@ impl SiteMonitor {
         choice: AgentChoice<'_>,
         dial: Option<&DialTarget>,
     ) -> (Option<SiteAgents>, Option<Standby>) {
-        let (mut agents, target) = (SiteAgents::default(), dial.map(|it| &it.target));
+        let mut agents = SiteAgents::default();
         if let Some(agent) = choice.only_agent() {
             match self.router.resolve(agent) {
                 Some(Destination::Here) => return (None, None),
-                Some(Destination::Agent(name)) => self.count_agent(&mut agents, &name, target),
+                Some(Destination::Agent(name)) => self.count_agent(&mut agents, &name, dial),
                 Some(Destination::Cluster(cluster)) => {
                     agents.remote = self.directory.is_connected(&(&cluster).into()).into();
                 }
@@ -268,7 +273,7 @@ impl SiteMonitor {
         }
         let [main, standby] = self.router.connected_agents(choice);
         for name in main.iter().chain(&standby) {
-            self.count_agent(&mut agents, name, target);
+            self.count_agent(&mut agents, name, dial);
         }
         let is_ready = |name: &NodeName| {
             dial.is_none_or(|dial| self.router.condition(name, dial) == Condition::Ready)
@@ -282,7 +287,21 @@ impl SiteMonitor {
         (Some(agents), standby)
     }
 
-    fn count_agent(&self, agents: &mut SiteAgents, name: &NodeName, target: Option<&Target>) {
+    /// Returns the first agent that offers `target` for the other protocol. `counted` has it among the unhealthy ones.
+    fn find_wrong_protocol(
+        &self,
+        choice: AgentChoice<'_>,
+        target: &DialTarget,
+        counted: Option<SiteAgents>,
+    ) -> Option<NodeName> {
+        if counted?.unhealthy == 0 {
+            return None;
+        }
+        let mut agents = self.router.connected_agents(choice).into_iter().flatten();
+        agents.find(|name| self.router.reported_condition(name, target) == Condition::WrongProtocol)
+    }
+
+    fn count_agent(&self, agents: &mut SiteAgents, name: &NodeName, target: Option<&DialTarget>) {
         let is_here = self.directory.connections.has(&AgentName::from(name));
         let worst = if is_here {
             Condition::Leaving
@@ -302,26 +321,30 @@ impl SiteMonitor {
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::context::metrics::outcomes::Outcome;
+fn mistake_of_site(agent: &NodeName) -> SiteMistake {
+    SiteMistake {
+        what: format!("{agent} offers the service over UDP, but a site needs TCP"),
+        remedy:
+            "give the site another target, or correct the `protocol` of the agent's [[service]]"
+                .into(),
+    }
+}
 
-    #[test]
-    fn a_port_recovers_only_when_its_failures_end() {
-        let (mut record, outcomes) = (SiteRecord::default(), OutcomeCounters::default());
-        let mixed = [Outcome::Failed, Outcome::Failed, Outcome::Served];
-        let mut now = Instant::now();
-        let failing = [&mixed[..], &mixed, &mixed, &[]].map(|sample| {
-            for outcome in sample {
-                outcomes.record(*outcome, Duration::ZERO);
-            }
-            now += INTERVAL;
-            let tally = record.port_tally(&outcomes);
-            record
-                .add(Default::default(), (None, None), tally, true, now)
-                .failing_for
-        });
-        assert_eq!(failing, [None, Some(INTERVAL), Some(2 * INTERVAL), None]);
+fn mistake_of_port(agent: &NodeName, protocol: IpProtocol) -> SiteMistake {
+    let (what, remedy) = match protocol {
+        IpProtocol::Tcp => (
+            "over UDP, but the port is for TCP",
+            "to reach a UDP service, give the [[ingress]] kind = \"udp\" and write `udp:` before its target, \
+             or else correct the `protocol` of the agent's [[service]]",
+        ),
+        IpProtocol::Udp => (
+            "over TCP, but the port is for UDP",
+            "to serve a UDP port, give the agent's [[service]] protocol = \"udp\", \
+             or else give the [[ingress]] kind = \"tcp\" and a target without `udp:`",
+        ),
+    };
+    SiteMistake {
+        what: format!("{agent} offers the service {what}"),
+        remedy: remedy.into(),
     }
 }

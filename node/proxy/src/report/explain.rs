@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mesh_config::api::admin_api::{DetailedExplanation, Explanation, StepState};
-use mesh_config::{AgentSelector, Backend, SiteScheme};
+use mesh_config::{AgentSelector, Backend, Site, SiteScheme};
 use mesh_proto::actor::Actor;
 use mesh_proto::name::{AgentRef, ServiceName};
 use mesh_proto::principal::Principal;
@@ -113,8 +113,11 @@ impl ProxyReporter {
             self.explain_attempts(&mut steps, &mut explanation, probe)
                 .await;
         }
-        if let Some(served) = served.filter(|_| explanation.reachable) {
-            self.explain_time(&mut steps, &served.site);
+        if let Some(served) = served {
+            self.explain_mistake(&mut steps, &served.site);
+            if explanation.reachable {
+                self.explain_time(&mut steps, &served.site);
+            }
         }
         self.explain_refusals(&mut steps, &actor.principal);
         explanation.steps = steps.list;
@@ -197,6 +200,20 @@ impl ProxyReporter {
             ingress.is_gateway() && address.to_string() == actor.principal.name()
         });
         actor.choosing_target(is_at_gateway)
+    }
+
+    /// Adds the mistake of the site's latest sample. The remedy of an agent's refusal is meant for users who dial.
+    fn explain_mistake(&self, steps: &mut Steps, site: &Site) {
+        let samples = self.sites.now();
+        let sample = samples.iter().find(|sample| sample.label == site.label);
+        if let Some(mistake) = sample.and_then(|sample| sample.mistake.clone()) {
+            steps.add(
+                "site",
+                StepState::Warning,
+                mistake.what,
+                Some(mistake.remedy),
+            );
+        }
     }
 
     fn explain_phase(&self, steps: &mut Steps) {

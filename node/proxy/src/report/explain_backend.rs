@@ -266,6 +266,7 @@ impl ProxyReporter {
                 Condition::FailsCheck => "failing the health check",
                 Condition::Paused => "paused after a failure",
                 Condition::Unreachable => "not answering",
+                Condition::WrongProtocol => "with this service for another protocol",
                 Condition::LacksService if names_target => "without this service",
                 Condition::Ready | Condition::LacksService => continue,
             };

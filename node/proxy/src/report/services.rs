@@ -9,7 +9,7 @@ use mesh_config::api::sso;
 use mesh_link::observe::problems::failing_checks;
 use mesh_proto::grant::{AgentPattern, DialScope};
 use mesh_proto::name::{AgentName, AgentRef};
-use mesh_proto::target::Target;
+use mesh_proto::target::DialTarget;
 
 use super::steps::Steps;
 use super::{InvalidQuery, ProxyReporter, View, parse};
@@ -95,7 +95,7 @@ impl ProxyReporter {
     }
 
     /// Warns if `target` fails its health check at `agent`, because the test dial can succeed nevertheless.
-    pub(super) fn explain_check(&self, steps: &mut Steps, agent: &AgentRef, target: &Target) {
+    pub(super) fn explain_check(&self, steps: &mut Steps, agent: &AgentRef, target: &DialTarget) {
         if let Some(Destination::Agent(name)) = self.router.resolve(agent)
             && self.router.reported_condition(&name, target) == Condition::FailsCheck
         {

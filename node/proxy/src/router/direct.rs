@@ -35,7 +35,13 @@ impl Router {
         // Counted from the start of the attempt, so that a drain waits for it.
         let meter = StreamMeter::open(&self.env.node_metrics);
         let until = Instant::now() + request.deadline;
-        let connect = async |targets: &Targets<'_>| targets.connect(&request.target, until).await;
+        let connect = async |targets: &Targets<'_>| {
+            if request.extensions.is_connect_only {
+                targets.probe(&request.target, until).await
+            } else {
+                targets.connect(&request.target, until).await
+            }
+        };
         let socket = self.with_targets(request, connect).await?;
 
         let peer = socket.peer_addr();

@@ -32,6 +32,8 @@ pub(crate) struct DialExtensions {
     /// The caller that has requested the probe, for the log. If it is set without `is_probe`, another cluster has
     /// marked the dial as a probe, and this proxy logs that claim without trusting it.
     pub(crate) requester: Option<Arc<str>>,
+    /// The stream will carry no bytes, so the last node only [probes](mesh_io::net::Network::probe) the target's port.
+    pub(crate) is_connect_only: bool,
 }
 
 /// The node at the other end of a hop. It decides which extensions are sent to it, and which of its own are believed.
@@ -55,6 +57,7 @@ impl DialExtensions {
             is_published: None,
             is_probe: false,
             requester: None,
+            is_connect_only: false,
         }
     }
 
@@ -73,6 +76,7 @@ impl DialExtensions {
         } else {
             read.application = dial.application().map(ApplicationId);
             read.requester = dial.probe_by().map(Arc::from);
+            read.is_connect_only = dial.is_connect_only();
         }
         // Any other sender could disguise its traffic as a probe, or as that of another address.
         if sender == Neighbour::Peer {
@@ -112,6 +116,9 @@ impl DialExtensions {
         }
         if self.is_probe {
             dial = dial.as_probe_by(self.requester.as_deref().unwrap_or_default());
+        }
+        if self.is_connect_only {
+            dial = dial.as_connect_only();
         }
         dial
     }

@@ -9,7 +9,7 @@ use mesh_config::AdminListen;
 use mesh_config::CommonSpec;
 use mesh_config::api::admin_api::Status;
 use mesh_config::setup_layout::{ADMIN_SOCKET, RUNTIME_ROOT, STATE_ROOT};
-use mesh_io::net::{SystemNetwork, connector};
+use mesh_io::net::{Network as _, SystemNetwork};
 use mesh_os::net::origin;
 use mesh_os::socket_dir;
 use tokio::time::timeout;
@@ -78,10 +78,9 @@ pub(super) fn address(prefers_proxy: bool) -> Result<String, CliError> {
 }
 
 fn has_default_listener() -> Result<bool, CliError> {
-    let address = DEFAULT_ADDRESS.to_string();
     block_on(async {
-        let connect = connector::connect(&SystemNetwork, &address, None);
-        Ok(matches!(timeout(PROBE_TIMEOUT, connect).await, Ok(Ok(_))))
+        let probe = SystemNetwork.probe(DEFAULT_ADDRESS);
+        Ok(matches!(timeout(PROBE_TIMEOUT, probe).await, Ok(Ok(()))))
     })
 }
 

@@ -423,7 +423,7 @@ pub(super) async fn findings(list: &[Check], node: Option<&Running>) -> Vec<Find
                 is_resolved &= finding.state == Health::Ok;
                 findings.push(finding);
             }
-            (Check::Listens(target), _) => findings.push(match checks::connect(target).await {
+            (Check::Listens(target), _) => findings.push(match checks::probe(target).await {
                 Ok(()) => Finding::ok("target", format!("{target} accepts connections")),
                 Err(error) => Finding::warning(
                     "target",

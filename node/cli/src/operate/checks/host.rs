@@ -141,7 +141,7 @@ pub(super) fn cores() -> Finding {
     )
 }
 
-/// Connects to each TCP service of an agent.
+/// Probes each TCP service of an agent.
 pub(super) async fn services(agent: &AgentBase) -> Vec<Finding> {
     let checks = agent.services.iter().map(|service| async move {
         let (name, address) = (&service.name, &service.address);
@@ -150,7 +150,7 @@ pub(super) async fn services(agent: &AgentBase) -> Vec<Finding> {
                 format!("{name} at udp:{address} is not tested, because UDP has no connections");
             return Finding::ok("service", found);
         }
-        match connect(address).await {
+        match probe(address).await {
             Ok(()) => Finding::ok(
                 "service",
                 format!("{name} at {address} accepts connections"),
@@ -170,13 +170,12 @@ pub(super) async fn services(agent: &AgentBase) -> Vec<Finding> {
 }
 
 /// Checks that a target accepts TCP connections from this host.
-pub(crate) async fn connect(target: &Target) -> std::io::Result<()> {
+pub(crate) async fn probe(target: &Target) -> std::io::Result<()> {
     let connecting = async {
         match target {
-            Target::Address(address) => NETWORK.connect(*address).await.map(drop),
+            Target::Address(address) => NETWORK.probe(*address).await,
             Target::Host { host, port } => {
-                connector::connect(&NETWORK, &format!("{host}:{port}"), None).await?;
-                Ok(())
+                connector::probe(&NETWORK, &format!("{host}:{port}")).await
             }
             Target::Unix(path) => {
                 let path = std::path::Path::new(path.as_str());

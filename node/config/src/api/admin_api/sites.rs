@@ -41,6 +41,9 @@ pub struct SiteEntry {
     /// omits this field.
     #[serde(skip_serializing_if = "std::ops::Not::not", default)]
     pub is_untested: bool,
+    /// Present if its config does not fit that of an agent.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub mistake: Option<SiteMistake>,
     /// The agent or the pattern in the config. Empty for a redirect.
     pub agent: String,
     /// The standby agent or the pattern in the config.
@@ -65,6 +68,15 @@ pub struct SiteEntry {
     /// Absent if clients connect without TLS.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub certificate: Option<SiteTls>,
+}
+
+/// Why an agent cannot serve a site or a port, although it offers the service.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct SiteMistake {
+    /// What does not fit.
+    pub what: String,
+    /// How to correct it.
+    pub remedy: String,
 }
 
 /// Whether a site or a port works. The faults are first, from the worst.

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 use std::iter::Sum;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use mesh_proto::refusal::Reason;
@@ -23,6 +23,9 @@ const SAMPLES_MAX: usize = 32;
 
 /// The fewest failures of a failing site, and the number of consecutive successes after which it has recovered.
 const EVIDENCE_MIN: u64 = 3;
+
+/// The number of consecutive failures after which the earlier successes of a site no longer count.
+const OUTAGE_FAILURES: u64 = 5;
 
 /// What the result of a request shows about its site.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -65,7 +68,9 @@ pub(crate) struct OutcomeCounters {
     /// Indexed by [`Outcome`].
     counts: [AtomicU64; 4],
     served_micros: AtomicU64,
-    is_last_served: AtomicBool,
+    /// The latest successes in a row, or else the other outcomes since the last success. Indexed like `counts`, but a
+    /// sample does not reset it.
+    streak: [AtomicU64; 4],
     /// Not sampled, so that `mesh explain` shows a request at once.
     pub(crate) times: LatestTimes,
 }
@@ -73,31 +78,59 @@ pub(crate) struct OutcomeCounters {
 impl OutcomeCounters {
     pub(crate) fn record(&self, outcome: Outcome, duration: Duration) {
         self.counts[outcome as usize].fetch_add(1, Ordering::Relaxed);
-        self.is_last_served
-            .store(outcome == Outcome::Served, Ordering::Relaxed);
+        self.streak[outcome as usize].fetch_add(1, Ordering::Relaxed);
+        let [served, others @ ..] = &self.streak;
         if outcome == Outcome::Served {
+            for counter in others {
+                counter.store(0, Ordering::Relaxed);
+            }
             let micros = u64::try_from(duration.as_micros()).unwrap_or(0);
             self.served_micros.fetch_add(micros, Ordering::Relaxed);
+        } else {
+            served.store(0, Ordering::Relaxed);
         }
-    }
-
-    pub(crate) fn is_last_served(&self) -> bool {
-        self.is_last_served.load(Ordering::Relaxed)
     }
 
     /// Returns the requests since the last call. `is_templated`: clients choose the agent or the target.
     /// `needs_http2`: the site always uses it.
-    pub(crate) fn take(&self, is_templated: bool, needs_http2: bool) -> Tally {
+    pub(crate) fn take(&self, is_templated: bool, needs_http2: bool) -> Sample {
         let take = |counter: &AtomicU64| counter.swap(0, Ordering::Relaxed);
-        let [served, failed, no_destination, unsupported] = self.counts.each_ref().map(take);
-        Tally {
-            served,
-            failed: failed
+        let load = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
+        let failures = |[_, failed, no_destination, unsupported]: [u64; 4]| {
+            failed
                 + if is_templated { 0 } else { no_destination }
-                + if needs_http2 { unsupported } else { 0 },
-            served_time: Duration::from_micros(take(&self.served_micros)),
+                + if needs_http2 { unsupported } else { 0 }
+        };
+        let counts = self.counts.each_ref().map(take);
+        let streak = self.streak.each_ref().map(load);
+        Sample {
+            tally: Tally {
+                served: counts[Outcome::Served as usize],
+                failed: failures(counts),
+                served_time: Duration::from_micros(take(&self.served_micros)),
+            },
+            failed_in_a_row: failures(streak),
+            works_again: streak[Outcome::Served as usize] >= EVIDENCE_MIN,
         }
     }
+
+    /// Like [`Self::take`]. A port works again after one success, because one connection can last for days.
+    pub(crate) fn take_of_port(&self) -> Sample {
+        Sample {
+            works_again: self.streak[Outcome::Served as usize].load(Ordering::Relaxed) > 0,
+            ..self.take(false, true)
+        }
+    }
+}
+
+/// The requests since the previous sample, and how the latest ones have ended, in whichever samples those were.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Sample {
+    tally: Tally,
+    /// The failures since the last success.
+    failed_in_a_row: u64,
+    /// Enough requests have succeeded since the last failure.
+    works_again: bool,
 }
 
 /// A number of requests.
@@ -140,9 +173,19 @@ pub(crate) struct History {
 
 impl History {
     /// Adds the requests since the previous sample.
-    pub(crate) fn add(&mut self, tally: Tally, now: Instant) {
+    ///
+    /// A row of equal outcomes overrules the earlier ones only once a whole sample has not contradicted it. At a busy
+    /// site with mixed outcomes, a sample can end with any short row by chance.
+    pub(crate) fn add(&mut self, sample: Sample, now: Instant) {
+        let tally = sample.tally;
+        if tally.failed == 0 && sample.works_again && self.recent().mostly_fails() {
+            self.samples.clear();
+        }
         if tally.requests() > 0 {
             self.samples.push_back((now, tally));
+        }
+        if tally.served == 0 && sample.failed_in_a_row >= OUTAGE_FAILURES {
+            self.keep_only_failures(sample.failed_in_a_row);
         }
         while let Some(&(at, oldest)) = self.samples.front() {
             let age = now.duration_since(at);
@@ -175,6 +218,18 @@ impl History {
             });
     }
 
+    /// Forgets all but the latest `count` requests, which have failed.
+    fn keep_only_failures(&mut self, mut count: u64) {
+        for (_, tally) in self.samples.iter_mut().rev() {
+            *tally = Tally {
+                failed: tally.failed.min(count),
+                ..Tally::default()
+            };
+            count -= tally.failed;
+        }
+        self.samples.retain(|(_, tally)| tally.failed > 0);
+    }
+
     pub(crate) fn recent(&self) -> Tally {
         self.samples.iter().map(|(_, tally)| *tally).sum()
     }
@@ -183,7 +238,7 @@ impl History {
     /// so a short outage before a quiet night causes no alert.
     pub(crate) fn failing_for(&self) -> Option<Duration> {
         let (first, latest) = self.failures?;
-        (first < latest).then(|| latest - first)
+        Some(latest - first)
     }
 }
 
@@ -245,8 +300,54 @@ mod tests {
                 failed,
                 served_time: Duration::from_millis(7),
             };
-            assert_eq!(counters.take(is_templated, !is_templated), expected);
+            assert_eq!(counters.take(is_templated, !is_templated).tally, expected);
         }
+    }
+
+    /// Returns whether a site or a port is failing after each sample. In those, `+` is a success, and `-` a failure.
+    fn failing(samples: &[&str], take: fn(&OutcomeCounters) -> Sample) -> Vec<bool> {
+        let counters = OutcomeCounters::default();
+        let mut history = History::default();
+        let mut now = Instant::now();
+        let mut states = Vec::new();
+        for sample in samples {
+            for sign in sample.chars() {
+                let outcome = if sign == '+' {
+                    Outcome::Served
+                } else {
+                    Outcome::Failed
+                };
+                counters.record(outcome, Duration::ZERO);
+            }
+            now += Duration::from_secs(5);
+            history.add(take(&counters), now);
+            states.push(history.failing_for().is_some());
+        }
+        states
+    }
+
+    #[test]
+    fn the_latest_row_of_outcomes_overrules_the_earlier_ones() {
+        for (samples, expected) in [
+            (["------", "", "++", "+"], [true, true, true, false]),
+            (["++++++++++", "----", "-", ""], [false, false, true, true]),
+            (
+                ["++++++++++------", "", "+++", ""],
+                [false, true, false, false],
+            ),
+            (["------+++", "", "-", ""], [true, false, false, false]),
+            (["------+++"; 4], [true; 4]),
+            (["++++++-----"; 4], [false; 4]),
+        ] {
+            let found = failing(&samples, |counters| counters.take(false, false));
+            assert_eq!(found, expected, "{samples:?}");
+        }
+    }
+
+    #[test]
+    fn a_port_recovers_only_when_its_failures_end() {
+        let found = failing(&["--+", "--+", "--+", ""], OutcomeCounters::take_of_port);
+        assert_eq!(found, [false, true, true, false]);
     }
 
     #[tokio::test]
@@ -258,7 +359,7 @@ mod tests {
             ("only errors", &[(61, 5, 0, 100)], Some(300)),
             ("most fail", &[(61, 5, 40, 60)], Some(300)),
             ("half fail", &[(61, 5, 50, 50)], None),
-            ("one burst", &[(1, 5, 0, 100), (60, 5, 0, 0)], None),
+            ("one burst", &[(1, 5, 0, 100), (60, 5, 0, 0)], Some(0)),
             (
                 "short, then quiet",
                 &[(3, 5, 0, 9), (600, 5, 0, 0)],
@@ -281,16 +382,18 @@ mod tests {
             ("recovered", &[(61, 5, 0, 100), (3, 5, 1, 0)], None),
         ];
         for (name, phases, seconds) in cases {
-            let (mut history, mut now) = (History::default(), Instant::now());
+            let counters = OutcomeCounters::default();
+            let mut history = History::default();
+            let mut now = Instant::now();
             for &(samples, pause, served, failed) in phases {
                 for _ in 0..samples {
                     now += Duration::from_secs(pause);
-                    let tally = Tally {
-                        served,
-                        failed,
-                        ..Tally::default()
-                    };
-                    history.add(tally, now);
+                    for (outcome, count) in [(Outcome::Served, served), (Outcome::Failed, failed)] {
+                        for _ in 0..count {
+                            counters.record(outcome, Duration::ZERO);
+                        }
+                    }
+                    history.add(counters.take(false, false), now);
                 }
             }
             let expected = seconds.map(Duration::from_secs);

@@ -40,16 +40,17 @@ impl ProxyReporter {
         if let Some(name) = &name {
             self.explain_peers(steps);
             self.explain_route(steps, name);
-            self.explain_check(steps, agent, &request.target);
+            self.explain_check(steps, agent, &request.dial_target());
         }
 
         let started = Instant::now();
         let dialled = match request.protocol {
-            IpProtocol::Tcp => self
-                .router
-                .dial(request, SearchScope::Mesh, None)
-                .await
-                .map(Some),
+            IpProtocol::Tcp => {
+                let mut request = Box::new(request.clone());
+                request.extensions.is_connect_only = true;
+                let dialled = self.router.dial(&request, SearchScope::Mesh, None).await;
+                dialled.map(Some)
+            }
             IpProtocol::Udp => {
                 let dialled =
                     Box::pin(self.router.dial_flow(request, SearchScope::Mesh, None)).await;

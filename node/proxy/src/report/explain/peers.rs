@@ -228,13 +228,17 @@ fn fault(entry: &SiteEntry) -> Option<Step> {
         Some(path) => ("site", path.as_str()),
         None => ("ingress", ""),
     };
+    let mut found = format!("{}{path} {state}", entry.name);
+    let mut remedy = "see `mesh status`, or run this command at that proxy to dial from there";
+    if let Some(mistake) = &entry.mistake {
+        found = format!("{found}: {}", mistake.what);
+        remedy = &mistake.remedy;
+    }
     Some(Step {
         step: step.to_owned(),
         state: StepState::Warning,
-        found: format!("{}{path} {state}", entry.name),
-        remedy: Some(
-            "see `mesh status`, or run this command at that proxy to dial from there".into(),
-        ),
+        found,
+        remedy: Some(remedy.into()),
         seconds: None,
     })
 }

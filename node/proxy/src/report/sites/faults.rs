@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use mesh_config::api::admin_api::{KnownKind, MeshProblem, Problem};
+use mesh_config::api::admin_api::{KnownKind, MeshProblem, Problem, SiteMistake};
 use mesh_link::observe::problems::listed;
 use serde::{Deserialize, Serialize};
 
@@ -21,6 +21,9 @@ pub(in crate::report) const KINDS: [KnownKind; 6] = [
 
 /// The most problems for one fault. With more sets of proxies than that, one problem names all their proxies.
 const GROUPS_MAX: usize = 10;
+
+/// The most remedies of mistakes in one problem. Their texts can come from peers.
+const REMEDIES_MAX: usize = 4;
 
 /// Peers exchange it, and reject a variant that they do not know. A further fault needs a field of its own.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -46,6 +49,8 @@ pub(in crate::report) struct Affected {
     destination: Option<String>,
     /// The recent requests that have failed, and all recent ones.
     counts: Option<[u64; 2]>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    mistake: Option<SiteMistake>,
 }
 
 impl fmt::Display for Affected {
@@ -54,7 +59,10 @@ impl fmt::Display for Affected {
         match (self.counts, &self.destination) {
             (Some([failed, all]), Some(to)) => write!(f, " ({failed} of {all}, to {to})"),
             (Some([failed, all]), None) => write!(f, " ({failed} of {all})"),
-            (None, Some(to)) => write!(f, " ({to})"),
+            (None, Some(to)) => match &self.mistake {
+                Some(mistake) => write!(f, " ({to}: {})", mistake.what),
+                None => write!(f, " ({to})"),
+            },
             (None, None) => Ok(()),
         }
     }
@@ -90,6 +98,7 @@ pub(in crate::report) fn find(sites: &[SiteHealth], ports: &[SiteHealth]) -> Vec
                 label: site.label.clone(),
                 destination: (is_port || !is_counted).then(|| site.destination.clone()),
                 counts: is_counted.then(|| [site.recent.failed, site.recent.requests()]),
+                mistake: site.mistake.clone().filter(|_| !is_counted),
             };
             let affected = Vec::from_iter(all.iter().filter(|it| fault.affects(it)).map(describe));
             if !affected.is_empty() {
@@ -131,6 +140,7 @@ pub(in crate::report) fn merge(reports: &[(&str, &SiteFaults)]) -> Vec<MeshProbl
                 sum.counts = site
                     .counts
                     .map(|more| [0, 1].map(|at| before[at].saturating_add(more[at])));
+                sum.mistake = sum.mistake.take().or_else(|| site.mistake.clone());
                 proxies.insert(*proxy);
             }
         }
@@ -225,6 +235,20 @@ impl SiteFaults {
         };
         let what = if count == 1 { one } else { several };
         let names = listed(&self.affected).unwrap_or_default();
-        Problem::new(kind, format!("{what}: {names}"), remedy)
+        Problem::new(kind, format!("{what}: {names}"), self.remedies(&remedy))
+    }
+
+    /// Returns the remedies of the known mistakes, each once, and `general` if an entry has none.
+    fn remedies(&self, general: &str) -> String {
+        let mistakes = self.affected.iter().map(|site| site.mistake.as_ref());
+        let known: BTreeSet<&str> = mistakes
+            .clone()
+            .filter_map(|mistake| Some(mistake?.remedy.as_str()))
+            .collect();
+        let mut remedies: Vec<&str> = known.into_iter().take(REMEDIES_MAX).collect();
+        if mistakes.clone().any(|mistake| mistake.is_none()) {
+            remedies.push(general);
+        }
+        remedies.join("; ")
     }
 }

@@ -91,6 +91,8 @@ pub(crate) enum Condition {
     Paused,
     /// The path to the agent is [silent](mesh_proto::silence) (open, but not answering), or there is none.
     Unreachable,
+    /// The agent offers the service over UDP where TCP is needed, or the reverse.
+    WrongProtocol,
     /// The agent does not offer the service.
     LacksService,
 }
@@ -288,7 +290,7 @@ impl Router {
 
     /// The condition of `agent` for `target`, including a pause at this proxy.
     pub(crate) fn condition(&self, agent: &NodeName, target: &DialTarget) -> Condition {
-        let condition = self.reported_condition(agent, &target.target);
+        let condition = self.reported_condition(agent, target);
         if self.usage.is_paused(agent, target) {
             // The greater condition is the worse one, so a pause does not hide that the agent is unreachable.
             return condition.max(Condition::Paused);
@@ -299,19 +301,26 @@ impl Router {
     /// Whether `agent` is ready, and has not failed its last attempt. The end of a pause alone shows no recovery. The
     /// health report of a site uses this to show whether the standby is in use.
     pub(crate) fn is_working(&self, agent: &NodeName, target: &DialTarget) -> bool {
-        self.reported_condition(agent, &target.target) == Condition::Ready
+        self.reported_condition(agent, target) == Condition::Ready
             && !self.usage.has_failed(agent, target)
     }
 
     /// The condition without pauses. Missing services are known only for agents that have a connection here.
-    pub(crate) fn reported_condition(&self, agent: &NodeName, target: &Target) -> Condition {
+    pub(crate) fn reported_condition(&self, agent: &NodeName, target: &DialTarget) -> Condition {
+        let DialTarget { protocol, target } = target;
         let name = AgentName::from(agent);
         let mut connections = self.directory.connections.reachable(&name);
         prefer_passing(&mut connections, target);
         // The first connection here is the one that a dial would try first.
         match (connections.first(), target) {
-            (Some(connection), Target::Service(service)) if !connection.offers(service) => {
-                Condition::LacksService
+            (Some(connection), Target::Service(service))
+                if !connection.offers_over(*protocol, service) =>
+            {
+                if connection.offers(service) {
+                    Condition::WrongProtocol
+                } else {
+                    Condition::LacksService
+                }
             }
             (Some(connection), _) if connection.quic.is_silent() => Condition::Unreachable,
             (Some(connection), Target::Service(service)) if connection.fails_check(service) => {

@@ -94,11 +94,12 @@ impl Router {
     ) -> Option<AgentName> {
         let mut agents = vec![agent.clone()];
         if let Some(choice) = others.filter(|choice| choice.only_agent().is_none()) {
-            let matching = self.matching(choice, &request.dial_target(), &request.actor());
+            let target = request.dial_target();
+            let matching = self.matching(choice, &target, &request.actor());
             // Conditions are ordered from the best to the worst. This excludes the agents that are unreachable or lack
             // the service.
             let is_reachable = |other: &&NodeName| {
-                self.reported_condition(other, &request.target) < Condition::Unreachable
+                self.reported_condition(other, &target) < Condition::Unreachable
             };
             let reachable = matching
                 .allowed
