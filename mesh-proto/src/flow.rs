@@ -220,7 +220,8 @@ impl FlowActivity {
 /// The flows of a port, by client.
 ///
 /// A resolver uses a new port for each query, and would fill any table within the idle timeout. So once such flows
-/// are a quarter of the limit, new flows replace quiet ones that were only a short exchange.
+/// are a quarter of the limit, new flows replace quiet ones that were only a short exchange. Quick queries fill the
+/// table before any flow is quiet. A full table therefore replaces a short exchange as soon as it has had its answer.
 #[derive(Debug)]
 pub struct FlowTable<K, V> {
     /// Each flow with its time in `visits`.
@@ -293,18 +294,25 @@ impl<K: Ord + Copy, V> FlowTable<K, V> {
         };
         let is_nearly_full = self.flows.len() >= self.flows_max - self.flows_max / 8;
         let is_urgent = is_nearly_full || now < self.relieves_until;
+        // A few new flows among established ones would only replace each other before any is established.
+        let is_full = self.flows.len() >= self.flows_max && self.visits.len() >= flows_kept;
         for _ in 0..VISITS_MAX {
             if self.visits.len() < flows_kept && !is_nearly_full {
                 return None;
             }
-            let (_, key) = *self.visits.first().filter(|(visit, _)| *visit <= now)?;
+            let is_due = |(visit, _): &&(Time, K)| is_full || *visit <= now;
+            let (_, key) = *self.visits.first().filter(is_due)?;
             self.visits.pop_first();
             let (visit, flow) = self.flows.get_mut(&key)?;
-            match activity(flow).replaceable_at(is_urgent) {
-                Some(at) if at <= now => return self.remove(&key),
+            let activity = activity(flow);
+            let is_answered = matches!(activity.stage, Stage::Answered(_));
+            match activity.replaceable_at(is_urgent) {
+                Some(at) if at <= now || (is_full && is_answered) => return self.remove(&key),
                 Some(at) => {
-                    // The end of its dial can make it replaceable earlier.
-                    *visit = at.min(now + REPLACEABLE_AFTER);
+                    // The end of its dial can make it replaceable earlier. In a full table, it goes to the end of the
+                    // queue, so that it does not hide the answered flows behind it.
+                    let latest = now + REPLACEABLE_AFTER;
+                    *visit = if is_full { latest } else { at.min(latest) };
                     self.visits.insert((*visit, key));
                 }
                 None => {}
@@ -421,6 +429,41 @@ mod tests {
         }
         assert!(table.get(&0).is_some());
         assert_eq!(table.visits.len() + 1, table.flows.len());
+    }
+
+    /// Ten flows begin in each millisecond, and one in twenty never gets an answer, like a line of syslog.
+    #[test]
+    fn quick_queries_replace_answered_ones_in_a_full_table() {
+        let mut table = FlowTable::new(1024);
+        for number in 0..50_000 {
+            let now = at(number / 10);
+            let mut flow = FlowActivity::new(now);
+            flow.dialled(now);
+            if number % 20 != 0 {
+                flow.target_sent(now);
+            }
+            assert!(add(&mut table, now, number, flow), "{number}");
+
+            let unanswered = (number - number % 20).saturating_sub(9000);
+            assert!(table.get(&unanswered).is_some(), "{number}");
+        }
+    }
+
+    #[test]
+    fn the_last_free_place_stays_with_its_new_flow() {
+        let mut answered = FlowActivity::new(at(0));
+        answered.target_sent(at(0));
+        let mut established = answered;
+        established.client_sent(at(1000));
+        let mut table = FlowTable::new(16);
+        for key in 0..15 {
+            assert!(add(&mut table, at(0), key, established));
+        }
+
+        answered = FlowActivity::new(at(2000));
+        answered.target_sent(at(2000));
+        assert!(add(&mut table, at(2000), 15, answered));
+        assert!(!add(&mut table, at(2500), 16, answered));
     }
 
     #[test]
