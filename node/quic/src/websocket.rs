@@ -85,9 +85,10 @@ impl WebSocketEndpoint {
         self.socket.drop_unless_kept();
     }
 
-    /// Lets an authenticated `connection` wait for [`Self::replace`] when its WebSocket breaks.
-    pub fn await_replacements(&self, connection: &Connection) {
-        self.socket.keep_alive(connection, None);
+    /// Lets an authenticated `connection` wait for [`Self::replace`] when its WebSocket breaks. A WebSocket that
+    /// delivers nothing for `silence` is closed, so that the dialer replaces it.
+    pub fn await_replacements(&self, connection: &Connection, silence: Duration) {
+        self.socket.keep_alive(connection, silence, None);
     }
 
     /// Calls `dial` when the WebSocket of `connection` breaks, or delivers nothing for `silence`. If `dial` returns
@@ -99,7 +100,7 @@ impl WebSocketEndpoint {
         dial: impl Fn() -> BoxFuture<'static, Option<WebSocket>> + Send + 'static,
     ) {
         self.socket
-            .keep_alive(connection, Some(Redial::new(silence, Box::new(dial))));
+            .keep_alive(connection, silence, Some(Redial::new(Box::new(dial))));
     }
 
     /// Continues the connection on another WebSocket, and closes the previous one.

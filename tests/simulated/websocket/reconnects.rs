@@ -60,6 +60,33 @@ fn a_silent_tcp_connection_is_replaced() -> Result {
     })
 }
 
+/// The proxy's probes keep arriving meanwhile.
+#[test]
+fn a_tcp_connection_that_stalls_towards_the_proxy_is_replaced() -> Result {
+    let name = "a_tcp_connection_that_stalls_towards_the_proxy_is_replaced";
+    for (idle_seconds, is_in_use) in [
+        (0, true),
+        (11, false),
+        (14, false),
+        (17, false),
+        (20, false),
+    ] {
+        run(name, async |world| {
+            let (proxy, agent) = pair_without_udp(world).await?;
+            let mut stream = dial_echo(world, proxy, agent).await?;
+            world.run_for(idle_seconds * SECOND).await;
+            world.net().silence_tcp_upwards(agent, proxy);
+            if is_in_use {
+                stream.exchange().await?;
+            }
+            world.run_for(2 * IDLE_TIMEOUT).await;
+            assert_eq!(gauge(world, agent, RECONNECTS)?, 1);
+            stream.finish().await
+        })?;
+    }
+    Ok(())
+}
+
 #[test]
 fn a_token_that_reaches_the_wrong_proxy_is_sent_again() -> Result {
     let name = "a_token_that_reaches_the_wrong_proxy_is_sent_again";

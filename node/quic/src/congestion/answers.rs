@@ -125,7 +125,8 @@ impl AckWatch {
     /// Returns what the peer has acknowledged since the last call.
     ///
     /// Call it only after a packet has arrived, because over TCP it always returns [`Acknowledged::Answer`]. There, the
-    /// arrival itself shows that the path works: TCP stops delivering when its own acknowledgements are lost.
+    /// arrival itself shows that the path works: TCP stops delivering when its own acknowledgements are lost. If a
+    /// middlebox stalls only the other direction, the peer notices that, and gives the WebSocket up.
     pub(crate) fn take(&mut self) -> Acknowledged {
         let Some(signals) = &self.signals else {
             return Acknowledged::Answer;

@@ -156,6 +156,15 @@ impl Silence {
         }
     }
 
+    /// Returns the time since the last answer if the path is silent, and otherwise zero.
+    pub(super) fn silent_time(&self, now: impl FnOnce() -> Instant) -> Duration {
+        if self.is_silent {
+            now().saturating_duration_since(self.answered_at)
+        } else {
+            Duration::ZERO
+        }
+    }
+
     /// Stops watching, because the connection has ended.
     pub(super) const fn stop(&mut self) {
         self.watch = None;

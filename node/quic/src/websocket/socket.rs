@@ -14,7 +14,7 @@ use futures_util::future::BoxFuture;
 use mesh_proto::wire::websocket::PacketBatch;
 use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, UdpPoller};
-use tokio::time::{Instant, Sleep};
+use tokio::time::Instant;
 
 use super::WebSocket;
 use super::framing::Message;
@@ -39,6 +39,11 @@ struct State {
     is_flushing: bool,
     /// The endpoint's task was not notified of the current WebSocket yet.
     is_replaced: bool,
+    /// When the current WebSocket has replaced the one before.
+    replaced_at: Option<Instant>,
+    /// How long a WebSocket may deliver nothing.
+    silence: Duration,
+    /// Set at the dialer.
     redial: Option<Redial>,
     /// Set while the client is not authenticated.
     messages_left: Option<u32>,
@@ -55,6 +60,8 @@ impl WebSocketTransport {
                 websocket: Some(websocket),
                 is_flushing: false,
                 is_replaced: false,
+                replaced_at: None,
+                silence: Duration::MAX,
                 redial: None,
                 messages_left: is_server.then_some(UNAUTHENTICATED_MESSAGES_MAX),
                 driver: Waker::noop().clone(),
@@ -62,9 +69,15 @@ impl WebSocketTransport {
         }
     }
 
-    pub(super) fn keep_alive(&self, connection: &Connection, redial: Option<Redial>) {
+    pub(super) fn keep_alive(
+        &self,
+        connection: &Connection,
+        silence: Duration,
+        redial: Option<Redial>,
+    ) {
         self.connection.get_or_init(|| connection.downgrade());
         let mut state = self.lock();
+        state.silence = silence;
         state.redial = redial;
         state.messages_left = None;
         state.driver.wake_by_ref();
@@ -88,9 +101,21 @@ impl WebSocketTransport {
 impl State {
     fn set(&mut self, websocket: Option<WebSocket>) {
         self.is_replaced = websocket.is_some();
+        self.replaced_at = self.is_replaced.then(Instant::now);
         self.is_flushing = false;
         self.websocket = websocket;
         self.driver.wake_by_ref();
+    }
+
+    /// Returns whether the WebSocket has delivered nothing for too long. `silent_time` is that of the connection.
+    ///
+    /// This needs no timer, because the endpoint's task wakes to probe a silent path.
+    fn has_stalled(&self, silent_time: Duration) -> bool {
+        self.websocket.is_some()
+            && silent_time >= self.silence
+            && self
+                .replaced_at
+                .is_none_or(|at| at.elapsed() >= self.silence)
     }
 
     /// Writes the rest of the last batch. Returns whether the WebSocket accepts the next one.
@@ -169,19 +194,27 @@ impl MessageSource for WebSocketTransport {
         cx: &mut Context<'_>,
         messages: &mut [(RecvMeta, BytesMut)],
     ) -> Poll<io::Result<usize>> {
-        let is_kept = self.connection.get().is_some_and(WeakConnection::is_open);
+        let kept = self.connection.get().filter(|kept| kept.is_open());
+        let is_kept = kept.is_some();
+        let silent_time = kept.map_or(Duration::ZERO, WeakConnection::silent_time);
         let state = &mut *self.lock();
         state.driver.clone_from(cx.waker());
         if state.is_flushing && state.flush() {
             // The connection may wait for this.
             cx.waker().wake_by_ref();
         }
+        // A middlebox can stall one direction, which only its receiver notices. If that is the server, it closes the
+        // WebSocket, and the dialer learns of that through the other direction.
+        let has_stalled = state.has_stalled(silent_time);
+        if has_stalled && state.redial.is_none() {
+            state.set(None);
+        }
         let is_broken = state.websocket.is_none();
         if is_broken && !is_kept {
             return Poll::Ready(Err(PATH_ENDED.into()));
         }
         if let Some(redial) = state.redial.as_mut().filter(|_| is_kept)
-            && let Poll::Ready(next) = redial.poll(cx, is_broken)
+            && let Poll::Ready(next) = redial.poll(cx, is_broken || has_stalled)
         {
             state.set(Some(next.ok_or(PATH_ENDED)?));
         }
@@ -208,9 +241,6 @@ impl MessageSource for WebSocketTransport {
                 meta.stride = batch.packet_bytes.into();
                 message.advance(message.len() - meta.len);
                 *packets = message;
-                if let Some(redial) = &mut state.redial {
-                    redial.received_at = Instant::now();
-                }
             }
         }
         if received == 0 {
@@ -246,41 +276,28 @@ impl UdpPoller for FlushPoller {
 
 type Dialling = BoxFuture<'static, Option<WebSocket>>;
 
-/// Replaces the dialer's WebSocket. A silent one stays in use until the next one is open.
+/// Replaces the dialer's WebSocket. A stalled one stays in use until the next one is open.
 pub(super) struct Redial {
     dial: Box<dyn Fn() -> Dialling + Send>,
     dialling: Option<Dialling>,
-    silence: Duration,
-    received_at: Instant,
-    /// Reset when it fires, and not for each message.
-    timer: Pin<Box<Sleep>>,
 }
 
 impl Redial {
-    pub(super) fn new(silence: Duration, dial: Box<dyn Fn() -> Dialling + Send>) -> Self {
+    pub(super) fn new(dial: Box<dyn Fn() -> Dialling + Send>) -> Self {
         Self {
             dial,
             dialling: None,
-            silence,
-            received_at: Instant::now(),
-            timer: Box::pin(tokio::time::sleep(silence)),
         }
     }
 
-    fn poll(&mut self, cx: &mut Context<'_>, is_broken: bool) -> Poll<Option<WebSocket>> {
-        while !is_broken && self.received_at.elapsed() < self.silence {
+    fn poll(&mut self, cx: &mut Context<'_>, is_needed: bool) -> Poll<Option<WebSocket>> {
+        if !is_needed {
             self.dialling = None;
-            ready!(self.timer.as_mut().poll(cx));
-            self.timer.as_mut().reset(self.received_at + self.silence);
+            return Poll::Pending;
         }
-        let next = ready!(
-            self.dialling
-                .get_or_insert_with(&self.dial)
-                .as_mut()
-                .poll(cx)
-        );
+        let dialling = self.dialling.get_or_insert_with(&self.dial);
+        let next = ready!(dialling.as_mut().poll(cx));
         self.dialling = None;
-        self.received_at = Instant::now();
         Poll::Ready(next)
     }
 }

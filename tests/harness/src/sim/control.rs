@@ -179,7 +179,12 @@ impl SimNet {
     /// Drops all further segments of the open TCP connections from `client` to `server`, as a firewall does that has
     /// lost its state. New connections work.
     pub fn silence_tcp(&self, client: impl Into<HostId>, server: impl Into<HostId>) {
-        self.with(|state| state.silence_tcp((client.into(), server.into())));
+        self.with(|state| state.silence_tcp((client.into(), server.into()), true));
+    }
+
+    /// Like [`Self::silence_tcp`], but the segments of `server` still arrive.
+    pub fn silence_tcp_upwards(&self, client: impl Into<HostId>, server: impl Into<HostId>) {
+        self.with(|state| state.silence_tcp((client.into(), server.into()), false));
     }
 
     // ---- hosts

@@ -66,8 +66,8 @@ struct Listening {
 #[derive(Debug)]
 struct Connection {
     ends: [End; 2],
-    /// Whether the network drops all segments of this connection.
-    is_silenced: bool,
+    /// For each end, whether the network drops all its segments.
+    is_silenced: [bool; 2],
     listen_address: ListenAddress,
 }
 
@@ -313,7 +313,7 @@ impl State {
         };
         let now = self.now();
         loop {
-            let open = self.delivers(id, link);
+            let open = self.delivers(id, side, link);
             let Some(connection) = self.tcp.connections.get_mut(&id) else {
                 return;
             };
@@ -414,7 +414,7 @@ impl State {
         let Some(link) = self.link_of(id, 1 - side) else {
             return;
         };
-        if !self.delivers(id, link) {
+        if !self.delivers(id, 1 - side, link) {
             // A reset is a single packet, which is not sent again.
             return self.forget_if_done(id);
         }

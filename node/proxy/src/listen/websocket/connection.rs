@@ -93,7 +93,10 @@ impl WebSocketServer {
         if let Some(_slot) = acceptor.admit(remote) {
             self.count(WebSocketResult::Opened);
             // From now on, the connection survives a broken WebSocket, and its token lets the client attach a new one.
-            guard.carrier.await_replacements(&client.connection);
+            let silence = self.settings.config().common.quic.idle_timeout / 2;
+            guard
+                .carrier
+                .await_replacements(&client.connection, silence);
             self.endpoints().insert(guard.token, guard.carrier.clone());
             acceptor.serve(client).await;
         } else {

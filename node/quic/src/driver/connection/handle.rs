@@ -52,6 +52,13 @@ impl WeakConnection {
             .upgrade()
             .is_some_and(|connection| connection.lock().ended.is_none())
     }
+
+    /// Returns the time since the peer's last answer if the path is silent, and otherwise zero.
+    pub(crate) fn silent_time(&self) -> Duration {
+        self.0.upgrade().map_or(Duration::ZERO, |connection| {
+            connection.lock().silence.silent_time(|| connection.now())
+        })
+    }
 }
 
 impl Connection {

@@ -85,7 +85,7 @@ async fn sizes_at(bytes_per_milli: usize, bytes: usize) -> (u16, usize) {
         limits,
     )
     .await;
-    proxy.await_replacements(&pair.proxy);
+    proxy.await_replacements(&pair.proxy, Duration::MAX);
 
     // Together with the upgrade, the handshake fits into TCP's initial window.
     assert!(longest_write.load(Ordering::Relaxed) < 5000);

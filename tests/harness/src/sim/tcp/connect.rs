@@ -120,7 +120,7 @@ impl State {
             id,
             Connection {
                 ends,
-                is_silenced: false,
+                is_silenced: [false; 2],
                 listen_address,
             },
         );

@@ -13,18 +13,19 @@ impl State {
         }
     }
 
-    pub(in crate::sim) fn silence_tcp(&mut self, link: (HostId, HostId)) {
+    pub(in crate::sim) fn silence_tcp(&mut self, link: (HostId, HostId), is_both_ways: bool) {
         for id in self.connections_over(link) {
             if let Some(connection) = self.tcp.connections.get_mut(&id) {
-                connection.is_silenced = true;
+                connection.is_silenced[CLIENT] = true;
+                connection.is_silenced[SERVER] |= is_both_ways;
             }
         }
     }
 
-    /// Whether the link currently delivers the segments of this connection.
-    pub(super) fn delivers(&self, id: SocketId, link: (HostId, HostId)) -> bool {
+    /// Whether the link currently delivers the segments that one end of this connection sends.
+    pub(super) fn delivers(&self, id: SocketId, from: usize, link: (HostId, HostId)) -> bool {
         let connection = self.tcp.connections.get(&id);
-        self.is_open(link) && connection.is_some_and(|connection| !connection.is_silenced)
+        self.is_open(link) && connection.is_some_and(|connection| !connection.is_silenced[from])
     }
 
     /// Returns the connections from the first host to the second one.
