@@ -1,12 +1,12 @@
 //! Forwards local ports to targets of agents.
 
+mod bind;
 mod range;
 pub mod socks;
 mod udp;
 
 use std::fmt;
 use std::io;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,6 +19,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+pub use self::bind::BindError;
 use super::dial::{DialError, Request};
 use super::event::Event;
 use super::refusals::RefusalThrottle;
@@ -33,31 +34,6 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(200);
 /// The longest wait for tasks after their connections were cut.
 const CUT_GRACE: Duration = Duration::from_secs(1);
 
-/// An error when a forward listens on its local side.
-#[derive(Debug, thiserror::Error)]
-#[error("cannot listen on {local}: {error}{}", remedy(error))]
-pub struct BindError {
-    /// The local side.
-    pub local: Local,
-    /// The operating system's error.
-    pub error: io::Error,
-}
-
-fn remedy(error: &io::Error) -> String {
-    let kind = error.kind();
-    let remedy = if kind == io::ErrorKind::AddrInUse {
-        "choose another port, or 0 for a free one"
-    } else if kind == io::ErrorKind::PermissionDenied {
-        let reserved = mesh_os::host::ADVICE.reserved_port;
-        reserved.unwrap_or("ports below 1024 require privileges: choose another")
-    } else if kind == io::ErrorKind::AddrNotAvailable {
-        "the address does not belong to this host"
-    } else {
-        return String::new();
-    };
-    format!("; {remedy}")
-}
-
 /// A listener and its address.
 type BoundListener = (Box<dyn Listener>, Local);
 
@@ -68,7 +44,8 @@ pub type ConnectionRelay =
 /// An active forward.
 #[derive(Debug, Clone)]
 pub struct Listening {
-    /// The address for local programs. It contains the actual port if port 0 was requested.
+    /// The address for local programs. It contains the actual port if port 0 was requested, and names 127.0.0.1 for
+    /// [`Local::Localhost`].
     pub local: Local,
     /// The requested forward.
     pub spec: ForwardSpec,
@@ -113,14 +90,14 @@ impl Forwarder {
     ) -> Result<Self, BindError> {
         let mut bound = Vec::new();
         for spec in specs {
-            bound.push((bind(network, &spec.local)?, spec.clone()));
+            bound.push((bind::tcp(network, &spec.local)?, spec.clone()));
         }
-        Ok(Self::with_listeners(
-            client.dialer(),
-            bound,
-            connections_max,
-            None,
-        ))
+        let mut forwarder =
+            Self::with_listeners(client.dialer(), Vec::new(), connections_max, None);
+        for (listeners, spec) in bound {
+            forwarder.add_listeners(listeners, spec, Arc::default());
+        }
+        Ok(forwarder)
     }
 
     /// Starts forwards on listeners that are already bound.
@@ -144,15 +121,15 @@ impl Forwarder {
             listening: Vec::new(),
             tasks: Tasks::new("forward"),
         };
-        for (listener, spec) in bound {
-            forwarder.add_listener(listener, spec, Arc::default());
+        for ((listener, local), spec) in bound {
+            forwarder.add_listeners((vec![listener], local), spec, Arc::default());
         }
         forwarder
     }
 
-    fn add_listener(
+    fn add_listeners(
         &mut self,
-        (listener, local): BoundListener,
+        (listeners, local): (Vec<Box<dyn Listener>>, Local),
         spec: ForwardSpec,
         refusals: Arc<Mutex<RefusalThrottle>>,
     ) {
@@ -162,7 +139,9 @@ impl Forwarder {
             remote: ForwardRemote::One(spec.request.clone()),
             refusals,
         });
-        self.tasks.spawn(forward.run(listener));
+        for listener in listeners {
+            self.tasks.spawn(forward.clone().run(listener));
+        }
         self.listening.push(Listening { local, spec });
     }
 
@@ -199,24 +178,6 @@ impl Forwarder {
 impl Drop for Forwarder {
     fn drop(&mut self) {
         self.context.cut.cancel();
-    }
-}
-
-fn bind(network: &dyn Network, local: &Local) -> Result<BoundListener, BindError> {
-    let failed = |error| BindError {
-        local: local.clone(),
-        error,
-    };
-    match local {
-        Local::Tcp(address) => {
-            let listener = network.listen(*address).map_err(failed)?;
-            let address: SocketAddr = listener.local_addr().map_err(failed)?;
-            Ok((listener, Local::Tcp(address)))
-        }
-        Local::Unix(path) => {
-            let listener = network.listen_unix(path).map_err(failed)?;
-            Ok((listener, local.clone()))
-        }
     }
 }
 

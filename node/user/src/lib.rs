@@ -21,6 +21,7 @@
 //! | `event.rs`, `notice.rs` | the events that the application receives |
 //! | `spec.rs` | parses forwards and addresses of proxies |
 //! | `forward.rs`, `refusals.rs` | local ports that forward to targets; limits the reports of refusals |
+//! | `forward/bind.rs` | opens the local side of a forward |
 //! | `forward/socks.rs` | local ports whose clients name the target |
 //! | `forward/udp.rs` | local UDP ports |
 //! | `spec/range.rs`, `forward/range.rs` | forwards with ranges of ports or UDP; opens their ports |

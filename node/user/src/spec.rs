@@ -38,6 +38,8 @@ const NO_RANGE: &str = "a range is not possible here: write one port";
 /// The local side of a forward.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Local {
+    /// A port on both 127.0.0.1 and ::1, because clients of `localhost` may connect to either.
+    Localhost(u16),
     /// A TCP address. Port 0 selects a free port.
     Tcp(SocketAddr),
     /// A Unix socket.
@@ -50,7 +52,17 @@ impl Local {
     pub fn is_exposed(&self) -> bool {
         match self {
             Self::Tcp(address) => !address.ip().to_canonical().is_loopback(),
-            Self::Unix(_) => false,
+            Self::Localhost(_) | Self::Unix(_) => false,
+        }
+    }
+
+    /// Returns the address, unless it is a Unix socket. For [`Self::Localhost`], it is that of IPv4.
+    #[must_use]
+    pub fn address(&self) -> Option<SocketAddr> {
+        match self {
+            Self::Localhost(port) => Some((Ipv4Addr::LOCALHOST, *port).into()),
+            Self::Tcp(address) => Some(*address),
+            Self::Unix(_) => None,
         }
     }
 }
@@ -58,6 +70,7 @@ impl Local {
 impl fmt::Display for Local {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Self::Localhost(port) => write!(f, "localhost:{port}"),
             Self::Tcp(address) => address.fmt(f),
             Self::Unix(path) => write!(f, "unix:{}", path.display()),
         }
@@ -161,7 +174,7 @@ fn parse(text: &str) -> Result<ForwardRange, String> {
             let (head, rest) = split_local(text)?;
             let (first, ports) =
                 split_range(head).map_err(|rule| format!("the local side \"{head}\": {rule}"))?;
-            (Local::Tcp(parse_local(first)?), ports, rest)
+            (parse_local(first)?, ports, rest)
         }
     };
     let (agent, targets) = parse_remote(rest, FORM)?;
@@ -248,7 +261,7 @@ fn split_local(text: &str) -> Result<(&str, &str), String> {
     }
 }
 
-pub(super) fn parse_local(text: &str) -> Result<SocketAddr, String> {
+pub(super) fn parse_local(text: &str) -> Result<Local, String> {
     if text.is_empty() {
         return Err(format!("the local port is missing; {LOCAL_FORM}"));
     }
@@ -266,13 +279,13 @@ pub(super) fn parse_local(text: &str) -> Result<SocketAddr, String> {
             (IpAddr::V6(address), port)
         }
         None => match text.split_once(':') {
-            None => (IpAddr::V4(Ipv4Addr::LOCALHOST), text),
+            None => return parse_port(text).map(Local::Localhost),
             Some((_, rest)) if rest.contains(':') => {
                 return Err(format!(
                     "the local side \"{text}\" has too many colons: write an IPv6 address in brackets, and one agent; {FORM}"
                 ));
             }
-            Some(("localhost", port)) => (IpAddr::V4(Ipv4Addr::LOCALHOST), port),
+            Some(("localhost", port)) => return parse_port(port).map(Local::Localhost),
             Some(("*" | "", _)) => {
                 return Err("the local address is missing: to listen on all addresses, write 0.0.0.0 or [::]".into());
             }
@@ -284,7 +297,7 @@ pub(super) fn parse_local(text: &str) -> Result<SocketAddr, String> {
             }
         },
     };
-    Ok(SocketAddr::new(bind, parse_port(port)?))
+    Ok(Local::Tcp(SocketAddr::new(bind, parse_port(port)?)))
 }
 
 /// Parses a port. Accepts only digits, because `u16::from_str` also accepts a plus sign.

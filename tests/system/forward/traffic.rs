@@ -122,3 +122,29 @@ async fn unix_sockets_on_both_ends() -> Result {
     served.await??;
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_port_without_an_address_is_on_both_loopback_addresses() -> Result {
+    let echo = Service::echo().await?;
+    let mesh = Forwarding::start(1, &[echo.rule()])?;
+    let shared = mesh_harness::ports::free_port()?.port();
+    let forward = mesh.forward(&[
+        &format!("0:a1/{}", echo.addr),
+        &format!("{shared}:a1/{}", echo.addr),
+        &format!("[::1]:{shared}:a1/{}", echo.addr),
+        &format!("127.0.0.1:0:a1/{}", echo.addr),
+        "0:a1/udp:127.0.0.1:9",
+    ])?;
+    let ipv6 = |port| std::net::SocketAddr::from((std::net::Ipv6Addr::LOCALHOST, port));
+    for index in [0, 1] {
+        let local = forward.local(index)?;
+        assert!(local.is_ipv4(), "{local}");
+        echoes(local, b"IPv4").await?;
+        echoes(ipv6(local.port()), b"IPv6").await?;
+    }
+
+    std::net::TcpListener::bind(ipv6(forward.local(3)?.port()))?;
+    let udp = std::net::UdpSocket::bind(ipv6(forward.local(4)?.port()));
+    assert_eq!(udp.unwrap_err().kind(), std::io::ErrorKind::AddrInUse);
+    Ok(())
+}

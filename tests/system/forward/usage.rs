@@ -161,18 +161,19 @@ fn setup_errors_end_the_command() -> Result {
 }
 
 #[test]
-fn another_program_at_localhost_causes_a_warning() -> Result {
-    let (fleet, address) = (certificates(0)?, free_port()?);
-    let _other = std::net::TcpListener::bind(("::1", address.port()))?;
+fn another_program_at_localhost_is_an_error() -> Result {
+    let fleet = certificates(0)?;
+    let port = free_port()?.port();
+    let _other = std::net::TcpListener::bind(("::1", port))?;
     let line = format!(
-        "forward --proxy {} --identity certs/alice.pem {address}:a1/x:1",
+        "forward --proxy {} --identity certs/alice.pem {port}:a1/x:1",
         free_port()?
     );
-    let mut forward = Process::start(fleet.dir(), &Vec::from_iter(line.split(' ')))?;
-    forward.wait_for_log(&format!(
-        "another program listens on [::1]:{}",
-        address.port()
-    ))
+    let mut forward = Process::start(fleet.dir(), &line.split(' ').collect::<Vec<_>>())?;
+    assert_eq!(forward.wait()?.code(), Some(1), "{}", forward.log());
+    let error = format!("cannot listen on [::1]:{port}: Address");
+    assert!(forward.log().contains(&error), "{}", forward.log());
+    Ok(())
 }
 
 #[test]

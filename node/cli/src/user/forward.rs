@@ -2,7 +2,6 @@
 
 mod check;
 mod list;
-mod localhost;
 pub(super) mod output;
 mod socks;
 mod stdio;
@@ -19,7 +18,7 @@ use mesh_os::shell::Shell;
 use mesh_proto::flow::{IDLE_TIMEOUT, IDLE_TIMEOUT_RANGE};
 use mesh_proto::resume::ORIGIN_TIMEOUT;
 use mesh_user::forward::Forwarder;
-use mesh_user::spec::{self, ForwardRange};
+use mesh_user::spec::{self, ForwardRange, Local};
 use mesh_user::{StartError, UserClient, UserConfig};
 
 use self::output::Output;
@@ -42,7 +41,7 @@ const REPORT_CONNECTING_AFTER: Duration = Duration::from_millis(500);
 #[derive(Debug, Args)]
 pub struct ForwardArgs {
     /// [BIND:]PORT:AGENT/TARGET, as 5432:a1/10.0.0.7:5432; may be repeated. Port 0 selects a free port
-    /// and prints it. Without BIND or unix:/path, the port listens on 127.0.0.1. PORT and the
+    /// and prints it. Without BIND or unix:/path, the port listens on 127.0.0.1 and ::1. PORT and the
     /// port of TARGET may be ranges, FIRST-LAST. A TARGET that begins with udp: forwards UDP.
     #[arg(value_name = "FORWARD", required_unless_present_any = ["stdio", "files", "socks"])]
     forwards: Vec<String>,
@@ -160,7 +159,6 @@ async fn serve(
     let printer = output.printer();
     let mut following = identity.follow(client.dialer(), move |notice| printer.notice(notice));
     let renewal = identity.renew(client.dialer());
-    let warnings = localhost::warnings(&forwards);
     let mut forwarder = Forwarder::start_ranges(
         &client,
         &SystemNetwork,
@@ -170,9 +168,6 @@ async fn serve(
     )
     .map_err(|error| CliError::Failed(error.to_string()))?;
     let printer = output.printer();
-    for warning in &warnings {
-        printer.notice(&Notice::Warning(warning));
-    }
     for range in &forwards {
         if range.first.is_exposed() {
             printer.exposed(&range.first, &range.local_side());
@@ -255,13 +250,20 @@ fn idle_timeout(text: &str) -> Result<Duration, &'static str> {
 /// Raises the limit of open files for the ports and their connections. Fails if it is too low for the ports.
 fn reserve_files(forwards: &[ForwardRange], connections_max: u32) -> Result<(), CliError> {
     let ports: u64 = forwards.iter().map(|range| u64::from(range.ports)).sum();
-    let needed = files_needed(ports);
-    let wanted = ports + RESERVED_FILES_MAX + u64::from(connections_max);
+    let on_both_addresses = forwards
+        .iter()
+        .filter(|range| matches!(range.first, Local::Localhost(_)));
+    let sockets = ports
+        + on_both_addresses
+            .map(|range| u64::from(range.ports))
+            .sum::<u64>();
+    let needed = files_needed(sockets);
+    let wanted = sockets + RESERVED_FILES_MAX + u64::from(connections_max);
     // Two steps, because macOS rejects a value above a limit that it does not report.
     let limit = raise_file_limit(needed).max(raise_file_limit(wanted));
     if limit < needed {
         return Err(CliError::Failed(format!(
-            "each of the {ports} ports and each connection needs an open file, but the limit is {limit}; raise `ulimit -Hn` to {wanted}, or forward fewer ports"
+            "the {ports} ports need {sockets} open files, and each connection one more, but the limit is {limit}; raise `ulimit -Hn` to {wanted}, or forward fewer ports"
         )));
     }
     Ok(())

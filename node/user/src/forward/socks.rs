@@ -1,6 +1,5 @@
 //! `mesh forward --socks`: a local port whose clients name their targets, by SOCKS5 or as to an HTTP proxy.
 
-use std::net::SocketAddr;
 use std::str::FromStr;
 use std::sync::Arc;
 
@@ -25,7 +24,7 @@ pub(super) const ANY_TARGET: &str = "any target";
 /// `[BIND:]PORT[:AGENT]`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SocksSpec {
-    address: SocketAddr,
+    local: Local,
     /// Without it, each client chooses an agent.
     pub agent: Option<AgentRef>,
 }
@@ -49,7 +48,7 @@ impl FromStr for SocksSpec {
             Some(_) | None => (text, None),
         };
         Ok(Self {
-            address: parse_local(local).map_err(invalid)?,
+            local: parse_local(local).map_err(invalid)?,
             agent: agent
                 .map(str::parse)
                 .transpose()
@@ -69,7 +68,7 @@ impl Forwarder {
         spec: &SocksSpec,
         other_clusters: &[Cluster],
     ) -> Result<Local, BindError> {
-        let (listener, local) = bind(network, &Local::Tcp(spec.address))?;
+        let (listeners, local) = bind::tcp(network, &spec.local)?;
         let dialer = self.context.dialer.clone();
         let own = dialer.0.config.credentials.identity().cluster.clone();
         let port = SocksPort {
@@ -85,7 +84,9 @@ impl Forwarder {
             remote: ForwardRemote::Any(Arc::new(port)),
             refusals: Arc::default(),
         });
-        self.tasks.spawn(forward.run(listener));
+        for listener in listeners {
+            self.tasks.spawn(forward.clone().run(listener));
+        }
         Ok(local)
     }
 }
@@ -169,7 +170,7 @@ fuzz_target!(
     ["1080:a1", "[::1]:1080", "localhost:0:a1.test"],
     |text: &str| {
         match text.parse::<SocksSpec>() {
-            Ok(spec) => assert_eq!(parse_local(&spec.address.to_string()), Ok(spec.address)),
+            Ok(spec) => assert_eq!(parse_local(&spec.local.to_string()), Ok(spec.local)),
             Err(error) => assert!(!error.to_string().contains(char::is_control)),
         }
     }
@@ -184,16 +185,16 @@ mod tests {
     #[test]
     fn the_argument_has_a_port_and_may_have_an_agent() {
         for (text, address, agent) in [
-            ("1080", "127.0.0.1:1080", None),
-            ("1080:a1", "127.0.0.1:1080", Some("a1")),
-            ("1080:7", "127.0.0.1:1080", Some("7")),
+            ("1080", "localhost:1080", None),
+            ("1080:a1", "localhost:1080", Some("a1")),
+            ("1080:7", "localhost:1080", Some("7")),
             ("0.0.0.0:1080", "0.0.0.0:1080", None),
-            ("localhost:0:a1", "127.0.0.1:0", Some("a1")),
+            ("localhost:0:a1", "localhost:0", Some("a1")),
             ("[::1]:1080", "[::1]:1080", None),
             ("[::1]:1080:db.b.org", "[::1]:1080", Some("db.b.org")),
         ] {
             let spec: SocksSpec = text.parse().unwrap();
-            assert_eq!(spec.address.to_string(), address);
+            assert_eq!(spec.local.to_string(), address);
             assert_eq!(spec.agent.as_ref().map(AgentRef::as_str), agent);
         }
         for (text, why) in [

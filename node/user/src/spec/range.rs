@@ -28,12 +28,15 @@ impl ForwardRange {
 
     /// Returns whether the operating system selects the port.
     pub fn has_free_port(&self) -> bool {
-        matches!(self.first, Local::Tcp(address) if address.port() == 0)
+        self.first
+            .address()
+            .is_some_and(|address| address.port() == 0)
     }
 
     /// Returns the forward of the port that is `offset` above the first.
     pub fn at(&self, offset: u16) -> ForwardSpec {
         let local = match &self.first {
+            Local::Localhost(first) => Local::Localhost(first.saturating_add(offset)),
             Local::Tcp(first) => Local::Tcp(SocketAddr::new(
                 first.ip(),
                 first.port().saturating_add(offset),
@@ -53,11 +56,15 @@ impl ForwardRange {
 
     /// Returns the text of the whole local side, such as `127.0.0.1:5432-5440`.
     pub fn local_side(&self) -> String {
-        match &self.first {
-            Local::Tcp(first) if self.ports > 1 => {
-                format!("{first}-{}", ports_from(first.port(), self.ports).end())
+        match self.first.address() {
+            Some(first) if self.ports > 1 => {
+                format!(
+                    "{}-{}",
+                    self.first,
+                    ports_from(first.port(), self.ports).end()
+                )
             }
-            Local::Tcp(_) | Local::Unix(_) => self.first.to_string(),
+            Some(_) | None => self.first.to_string(),
         }
     }
 }
@@ -83,18 +90,18 @@ mod tests {
         for (text, local, last) in [
             (
                 "5432-5440:a1/db:6432-6440",
-                "127.0.0.1:5432-5440",
-                "127.0.0.1:5440:a1/db:6440",
+                "localhost:5432-5440",
+                "localhost:5440:a1/db:6440",
             ),
             (
                 "80-82:a-1/web-1:80",
-                "127.0.0.1:80-82",
-                "127.0.0.1:82:a-1/web-1:80",
+                "localhost:80-82",
+                "localhost:82:a-1/web-1:80",
             ),
             (
                 "80-80:1-2/web:81-81",
-                "127.0.0.1:80",
-                "127.0.0.1:80:1-2/web:81",
+                "localhost:80",
+                "localhost:80:1-2/web:81",
             ),
             (
                 "[::1]:65534-65535:a1/[::2]:1-2",
@@ -108,8 +115,8 @@ mod tests {
             ),
             (
                 "1-2:a1/unix:/run/udp",
-                "127.0.0.1:1-2",
-                "127.0.0.1:2:a1/unix:/run/udp",
+                "localhost:1-2",
+                "localhost:2:a1/unix:/run/udp",
             ),
             ("unix:/a-1:a1/udp:53", "unix:/a-1", "unix:/a-1:a1/udp:53"),
         ] {
@@ -123,8 +130,8 @@ mod tests {
     #[test]
     fn the_target_selects_udp() {
         for (text, last) in [
-            ("5353:a1/udp:10.0.0.7:53", "127.0.0.1:5353:a1/10.0.0.7:53"),
-            ("0:a1/udp:service:dns", "127.0.0.1:0:a1/service:dns"),
+            ("5353:a1/udp:10.0.0.7:53", "localhost:5353:a1/10.0.0.7:53"),
+            ("0:a1/udp:service:dns", "localhost:0:a1/service:dns"),
             ("[::]:1-3:a1/udp:rtp:11-13", "[::]:3:a1/rtp:13"),
         ] {
             let range: ForwardRange = text.parse().unwrap();

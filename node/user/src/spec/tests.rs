@@ -9,18 +9,19 @@ fn forwards_are_parsed() {
     for (text, local, agent, target) in [
         (
             "5432:a1/10.0.0.7:5432",
-            "127.0.0.1:5432",
+            "localhost:5432",
             "a1",
             "10.0.0.7:5432",
         ),
-        ("0:a1/10.0.0.7:5432", "127.0.0.1:0", "a1", "10.0.0.7:5432"),
-        ("localhost:80:a1/web:80", "127.0.0.1:80", "a1", "web:80"),
+        ("0:a1/10.0.0.7:5432", "localhost:0", "a1", "10.0.0.7:5432"),
+        ("localhost:80:a1/web:80", "localhost:80", "a1", "web:80"),
         (
             "0.0.0.0:80:a1/web.example.com:80",
             "0.0.0.0:80",
             "a1",
             "web.example.com:80",
         ),
+        ("127.0.0.1:80:a1/web:80", "127.0.0.1:80", "a1", "web:80"),
         ("192.0.2.1:80:a1/web:80", "192.0.2.1:80", "a1", "web:80"),
         (
             "[::1]:80:a1/[2001:db8::7]:80",
@@ -31,23 +32,23 @@ fn forwards_are_parsed() {
         ("[::]:0:a1/web:80", "[::]:0", "a1", "web:80"),
         (
             "22:a1.b.example.com/127.0.0.1:22",
-            "127.0.0.1:22",
+            "localhost:22",
             "a1.b.example.com",
             "127.0.0.1:22",
         ),
         (
             "22:b.example.com/db:22",
-            "127.0.0.1:22",
+            "localhost:22",
             "b.example.com",
             "db:22",
         ),
         (
             "1:a1/unix:/run/db.sock",
-            "127.0.0.1:1",
+            "localhost:1",
             "a1",
             "unix:/run/db.sock",
         ),
-        ("1:a1/service:web", "127.0.0.1:1", "a1", "service:web"),
+        ("1:a1/service:web", "localhost:1", "a1", "service:web"),
         (
             "unix:/tmp/db.sock:a1/service:web",
             "unix:/tmp/db.sock",

@@ -57,10 +57,10 @@ impl ForwardList {
             return Ok(());
         }
         for spec in range.specs().filter(|_| !range.has_free_port()) {
-            if !self.locals.insert((range.protocol(), spec.local.clone())) {
+            let local = spec.local.address().map_or(spec.local, Local::Tcp);
+            if !self.locals.insert((range.protocol(), local.clone())) {
                 return Err(format!(
-                    "`{text}`: the local side {} is used twice: give each forward its own, or port 0",
-                    spec.local
+                    "`{text}`: the local side {local} is used twice: give each forward its own, or port 0"
                 ));
             }
         }
@@ -166,7 +166,7 @@ mod tests {
         ] {
             assert_eq!(
                 list(&[], file.as_bytes()).unwrap(),
-                ["127.0.0.1:1-2:a1/db:1-2", "127.0.0.1:1:a1/udp:dns:53"],
+                ["localhost:1-2:a1/db:1-2", "localhost:1:a1/udp:dns:53"],
                 "{file:?}"
             );
         }
@@ -178,8 +178,8 @@ mod tests {
         assert_eq!(
             forwards.unwrap(),
             [
-                "127.0.0.1:0:a1/db:1",
-                "127.0.0.1:0:a1/db:2",
+                "localhost:0:a1/db:1",
+                "localhost:0:a1/db:2",
                 "unix:/a#1:a1/unix:/b#2"
             ]
         );
