@@ -97,6 +97,7 @@ pub(super) fn assert_answers_round_trip(opened: &Opened) {
     let offer = ResumeRequest::Offer(ResumeOffer {
         timeout_ms: 1,
         early_bytes: 0,
+        id: None,
     });
     let resume = ResumeRequest::Resume(Resume {
         instance: [0; 16],

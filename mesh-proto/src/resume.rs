@@ -96,7 +96,7 @@ pub struct ResumableStream {
     is_read_out: bool,
     own_reset: OwnReset,
     is_reset_by_peer: bool,
-    /// The other end is known to have the ticket.
+    /// The origin is known to have received an answer of the agent.
     is_confirmed: bool,
     should_send_move: bool,
     is_move_requested: bool,
@@ -120,6 +120,15 @@ impl ResumableStream {
         stream.reader = RecordReader::after_early_bytes(early_bytes);
         stream.incoming.set_acknowledged(true);
         stream
+    }
+
+    /// Like [`Self::agent`], but discards the early bytes. The origin sends them again in frames.
+    #[must_use]
+    pub fn agent_without_early_bytes(early_bytes: u16, limits: Limits) -> Self {
+        Self {
+            reader: RecordReader::skipping_early_bytes(early_bytes),
+            ..Self::agent(0, limits)
+        }
     }
 
     fn new(limits: Limits) -> Self {
@@ -279,7 +288,6 @@ impl ResumableStream {
         if self.has_failed() {
             self.own_reset = OwnReset::Unsent;
         }
-        self.is_confirmed = true;
         (self.should_send_move, self.is_move_requested) = (false, false);
         Ok(())
     }
@@ -337,9 +345,9 @@ impl ResumableStream {
         self.is_reset_by_peer
     }
 
-    /// Whether a new path can follow a loss. An origin that has not confirmed its ticket may never have received it.
+    /// Whether the origin knows that the stream exists. Until its first acknowledgement, it may have given the dial up.
     #[must_use]
-    pub const fn is_resumable(&self) -> bool {
+    pub const fn is_confirmed(&self) -> bool {
         self.is_confirmed
     }
 

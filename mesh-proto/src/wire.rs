@@ -75,7 +75,9 @@ pub use limits::*;
 pub use members::{Member, MemberState, Members};
 pub use opening::{DialKind, Opening};
 pub use peer::{PeerChanged, PeerFrame, PeerHello, TakenForDead};
-pub use resume::{Resume, ResumeAnswer, ResumeId, ResumeOffer, ResumeRequest, ResumeTicket};
+pub use resume::{
+    IdPrefix, Resume, ResumeAnswer, ResumeId, ResumeOffer, ResumeRequest, ResumeTicket,
+};
 pub use routes::{
     OpenFind, OpenRoutes, RoutesApplied, RoutesDelta, RoutesFrame, RoutesPosition,
     RoutesReaderFrame, RoutesRows, RoutesSnapshot, Row,

@@ -58,6 +58,7 @@ async fn open(user: &Raw) -> Result<(Resume, Path)> {
     let offer = ResumeRequest::Offer(ResumeOffer {
         timeout_ms: 600_000,
         early_bytes: 0,
+        id: None,
     });
     let (ResumeAnswer::Ticket(ticket), mut path) = accepted(user, offer).await? else {
         bail!("no ticket")

@@ -3,6 +3,7 @@
 //! | file | subject |
 //! |---|---|
 //! | `paths` | restarts, deaths and partitions; half-closed and stalled streams; two processes of an agent |
+//! | `first_bytes` | failures in the first round trip of a client that sends first |
 //! | `clusters` | restarts on a path to another cluster |
 //! | `ends` | timeouts, exits, and the limit of detached streams |
 //! | `access` | kicks, the deny list, grants and `agent.allow` |
@@ -11,6 +12,7 @@
 mod access;
 mod clusters;
 mod ends;
+mod first_bytes;
 mod paths;
 mod sockets;
 mod support;

@@ -92,15 +92,33 @@ fn an_acknowledgement_waits_for_data_a_tick_or_enough_bytes() {
 }
 
 #[test]
-fn an_agent_keeps_no_stream_whose_ticket_may_be_lost() {
+fn only_an_acknowledgement_confirms_a_stream() {
     let mut origin = ResumableStream::origin("hi".into(), LIMITS);
     let mut agent = ResumableStream::agent(2, LIMITS);
     agent.handle_path_bytes("hi".into()).unwrap();
-    assert!(!agent.is_resumable());
+    agent.handle_new_path(0).unwrap();
+    assert!(!agent.is_confirmed());
+
+    origin.handle_new_path(agent.received_count()).unwrap();
     agent
         .handle_path_bytes(transmitted(&mut origin).into())
         .unwrap();
-    assert!(agent.is_resumable());
+    assert!(agent.is_confirmed());
+    assert_eq!(agent.received_count(), 2);
+}
+
+#[test]
+fn discarded_early_bytes_arrive_once() {
+    let mut origin = ResumableStream::origin(Bytes::new(), LIMITS);
+    origin.handle_socket_bytes("hi".into());
+    let mut agent = ResumableStream::agent_without_early_bytes(2, LIMITS);
+    agent.handle_path_bytes("hi".into()).unwrap();
+    assert_eq!(agent.received_count(), 0);
+
+    agent
+        .handle_path_bytes(transmitted(&mut origin).into())
+        .unwrap();
+    assert!(agent.deliverable().eq(["hi"]));
 }
 
 #[test]

@@ -11,6 +11,7 @@ use crate::target::IpProtocol;
 
 const OPEN_FLOW: u16 = 0x0007;
 const OPEN_RESUME: u16 = 0x0008;
+const OPEN_WITH_ID: u16 = 0x000b;
 
 /// The first frame of a stream: one of [`Open`], or one that was added later.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -21,6 +22,8 @@ pub enum Opening {
     Flow(Dial),
     /// A new path for a stream to the target of the dial.
     Resume(Resume, Dial),
+    /// A dial whose offer has an id. It has a type of its own, because a node that would ignore the id must refuse it.
+    WithId(Dial),
 }
 
 /// What the dial of an [`Opening`] requests.
@@ -67,6 +70,9 @@ impl Opening {
     #[must_use]
     pub fn resumable(request: ResumeRequest, dial: Dial) -> Self {
         match request {
+            ResumeRequest::Offer(offer) if offer.id.is_some() => {
+                Self::WithId(dial.with_resume_offer(offer))
+            }
             ResumeRequest::Offer(offer) => Self::Open(Open::Dial(dial.with_resume_offer(offer))),
             ResumeRequest::Resume(resume) => Self::Resume(resume, dial),
         }
@@ -77,6 +83,7 @@ impl Opening {
     pub fn into_parts(self) -> (DialKind, Open) {
         match self {
             Self::Open(open) => (DialKind::New(IpProtocol::Tcp), open),
+            Self::WithId(dial) => (DialKind::New(IpProtocol::Tcp), Open::Dial(dial)),
             Self::Flow(dial) => (DialKind::New(IpProtocol::Udp), Open::Dial(dial)),
             Self::Resume(resume, dial) => (DialKind::Resume(Box::new(resume)), Open::Dial(dial)),
         }
@@ -143,6 +150,7 @@ impl Frame for Opening {
             Self::Resume(resume, dial) => {
                 codec::encode_frame::<Self>(OPEN_RESUME, &(resume, dial), out)
             }
+            Self::WithId(dial) => codec::encode_frame::<Self>(OPEN_WITH_ID, dial, out),
         }
     }
 
@@ -152,6 +160,7 @@ impl Frame for Opening {
             OPEN_RESUME => {
                 codec::decode_frame(header, body, |(resume, dial)| Self::Resume(resume, dial))
             }
+            OPEN_WITH_ID => codec::decode_frame(header, body, Self::WithId),
             _ => Ok(Open::decode(header, body)?.map(Self::Open)),
         }
     }

@@ -69,7 +69,7 @@ enum Expected {
     Count,
     /// So many more bytes of payload.
     Data(u32),
-    /// So many more bytes of an unknown optional frame.
+    /// So many more bytes of an unknown optional frame, or of discarded early bytes.
     Skipped(u32),
 }
 
@@ -78,6 +78,14 @@ impl RecordReader {
     pub(crate) fn after_early_bytes(bytes: u16) -> Self {
         Self {
             expected: Expected::Data(bytes.into()),
+            ..Self::default()
+        }
+    }
+
+    /// Creates a reader that discards such payload.
+    pub(crate) fn skipping_early_bytes(bytes: u16) -> Self {
+        Self {
+            expected: Expected::Skipped(bytes.into()),
             ..Self::default()
         }
     }

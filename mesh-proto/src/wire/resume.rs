@@ -11,6 +11,18 @@ use super::{ext, tags};
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ResumeId(pub [u8; 16]);
 
+/// The first bytes of the ids that origins may choose. A process of an agent draws it at random.
+pub type IdPrefix = [u8; 8];
+
+impl ResumeId {
+    /// Returns this id with its first bytes replaced.
+    #[must_use]
+    pub fn with_prefix(mut self, prefix: IdPrefix) -> Self {
+        self.0[..prefix.len()].copy_from_slice(&prefix);
+        self
+    }
+}
+
 impl fmt::Debug for ResumeId {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.write_str("ResumeId(..)")
@@ -24,6 +36,9 @@ pub struct ResumeOffer {
     pub timeout_ms: u64,
     /// The number of payload bytes that follow the dial without a frame.
     pub early_bytes: u16,
+    /// The id that the origin has chosen, so that it can find the stream if the ticket is lost. The agent delivers the
+    /// early bytes only if its ticket has this id, and discards them otherwise.
+    pub id: Option<ResumeId>,
 }
 
 /// The agent's acceptance of a [`ResumeOffer`].
@@ -35,6 +50,8 @@ pub struct ResumeTicket {
     pub instance: [u8; 16],
     /// How long the agent keeps the stream without a path, in milliseconds.
     pub timeout_ms: u64,
+    /// With this prefix, the origin may choose the ids of later streams. `None` if a node on the path is too old.
+    pub id_prefix: Option<IdPrefix>,
 }
 
 /// The origin's request to continue a stream on a new path.
@@ -81,6 +98,9 @@ impl Dial {
             tags::dial::OFFER,
             &[&timeout[..], &early].concat(),
         );
+        if let Some(id) = offer.id {
+            ext::set(&mut self.ext, tags::dial::STREAM_ID, &id.0);
+        }
         self
     }
 
@@ -91,6 +111,7 @@ impl Dial {
         Some(ResumeOffer {
             timeout_ms: u64::from_be_bytes(*timeout),
             early_bytes: u16::from_be_bytes(early.try_into().ok()?),
+            id: ext::get_array(&self.ext, tags::dial::STREAM_ID).map(ResumeId),
         })
     }
 }
@@ -104,6 +125,9 @@ impl Opened {
                 let timeout = ticket.timeout_ms.to_be_bytes();
                 let value = [&ticket.id.0[..], &ticket.instance, &timeout].concat();
                 ext::set(&mut self.ext, tags::opened::TICKET, &value);
+                if let Some(prefix) = ticket.id_prefix {
+                    ext::set(&mut self.ext, tags::opened::ID_PREFIX, &prefix);
+                }
             }
             ResumeAnswer::Received(count) => {
                 ext::set(&mut self.ext, tags::opened::RECEIVED, &count.to_be_bytes());
@@ -123,6 +147,7 @@ impl Opened {
                     id: ResumeId(*id),
                     instance: *instance,
                     timeout_ms: u64::from_be_bytes(timeout.try_into().ok()?),
+                    id_prefix: ext::get_array(&self.ext, tags::opened::ID_PREFIX),
                 }))
             }
             ResumeRequest::Resume(_) => ext::get_array(&self.ext, tags::opened::RECEIVED)

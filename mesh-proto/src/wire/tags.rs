@@ -181,6 +181,9 @@ tags! {
     /// Whether the sender only tests that the target accepts connections, and neither sends nor expects bytes.
     #[doc(hidden)]
     CONNECT_ONLY = 13 => as_connect_only, is_connect_only;
+
+    /// The id of a `ResumeOffer`, if the origin has chosen one.
+    STREAM_ID = 14;
 }
 
 tags! {
@@ -226,6 +229,9 @@ tags! {
     /// The proxy accepts the exchange of deny lists that the stream has requested.
     #[doc(hidden)]
     DENIALS = 12 => exchanging_denials, exchanges_denials;
+
+    /// The prefix of ids in a `ResumeTicket`.
+    ID_PREFIX = 13;
 }
 
 tags! {
@@ -246,6 +252,10 @@ tags! {
 
     /// A flag: the remedy is a rule in the agent's own config file.
     NEEDS_ALLOW_RULE = 5;
+
+    /// For a request to resume: whether the target has received no byte of that stream, and never will.
+    #[doc(hidden)]
+    UNDELIVERED = 6 => undelivered, is_undelivered;
 }
 
 tags! {

@@ -1,8 +1,9 @@
 //! The frames and tags that begin a resumable stream and its further paths.
 
+use mesh_proto::refusal::Reason;
 use mesh_proto::wire::{
-    Answer, Open, Opened, Opening, Resume, ResumeAnswer, ResumeId, ResumeOffer, ResumeRequest,
-    ResumeTicket,
+    Answer, Open, Opened, Opening, Refused, Resume, ResumeAnswer, ResumeId, ResumeOffer,
+    ResumeRequest, ResumeTicket,
 };
 
 use super::{dial, pinned};
@@ -10,6 +11,7 @@ use super::{dial, pinned};
 const OFFER: ResumeOffer = ResumeOffer {
     timeout_ms: 15_000,
     early_bytes: 258,
+    id: None,
 };
 
 const RESUME: Resume = Resume {
@@ -35,6 +37,7 @@ fn the_offer_and_its_ticket() {
         id: RESUME.id,
         instance: RESUME.instance,
         timeout_ms: 600_000,
+        id_prefix: None,
     });
     let opened = Opened::default().with_resume_answer(ticket);
     let read = opened.resume_answer(&ResumeRequest::Offer(OFFER));
@@ -80,4 +83,35 @@ fn refused_attempt() {
     let notice = dial("10.0.0.7:22", "user:alice").with_refused_attempt(258);
     assert_eq!(notice.refused_attempt(), Some(258));
     assert_eq!(notice.ext, [(4, vec![0, 0, 0, 0, 0, 0, 1, 2])]);
+}
+
+#[test]
+fn an_id_that_the_origin_chooses() {
+    let offer = ResumeOffer {
+        id: Some(RESUME.id.with_prefix([0x22; 8])),
+        ..OFFER
+    };
+    let request = ResumeRequest::Offer(offer);
+    pinned(
+        &Opening::resumable(request, dial("10.0.0.7:22", "user:alice")),
+        &[
+            "0000003c 000b",
+            DIAL,
+            "02 03 0a 0000000000003a98 0102",
+            "0e 10 2222222222222222 fefefefefefefefe",
+        ],
+    );
+
+    let ticket = ResumeAnswer::Ticket(ResumeTicket {
+        id: RESUME.id,
+        instance: RESUME.instance,
+        timeout_ms: 600_000,
+        id_prefix: Some([0x22; 8]),
+    });
+    let opened = Opened::default().with_resume_answer(ticket);
+    assert_eq!(opened.resume_answer(&request), Some(ticket));
+    assert_eq!(opened.ext[1], (13, vec![0x22; 8]));
+
+    let refused = Refused::new(Reason::BadTarget, "").undelivered();
+    assert_eq!(refused.ext, [(6, vec![])]);
 }

@@ -170,6 +170,12 @@ async fn stream(
             };
             return resume::begin(&context, &connection, stream, send, recv);
         }
+        // The origin relies on a record of its early bytes, which a plain stream lacks. It dials again without an id.
+        Err(_) if dial.resume_offer().is_some_and(|offer| offer.id.is_some()) => {
+            let refused = Refused::new(Reason::Unsupported, "this stream cannot resume");
+            access.result = Some(Err(refused.clone()));
+            return refuse(&mut send, &mut recv, refused).await;
+        }
         Err(destination) => destination,
     };
 

@@ -19,6 +19,7 @@ mod tests;
 
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use std::{fmt, io};
 
@@ -56,6 +57,7 @@ pub struct Resumption {
     /// Set only in a [notice](Self::notice): the number of the refused request. See [`Dial::with_refused_attempt`].
     refused_attempt: Option<u64>,
     answer: Mutex<Option<ResumeAnswer>>,
+    is_undelivered: AtomicBool,
 }
 
 impl Resumption {
@@ -64,6 +66,7 @@ impl Resumption {
             request,
             refused_attempt: None,
             answer: Mutex::default(),
+            is_undelivered: AtomicBool::new(false),
         }
     }
 
@@ -102,6 +105,16 @@ impl Resumption {
     /// Returns the agent's answer. It is `None` until the dial has succeeded, and if the stream is not resumable.
     pub fn answer(&self) -> Option<ResumeAnswer> {
         *self.answer.lock()
+    }
+
+    /// Returns whether a refusal had the flag [`Refused::is_undelivered`], which a proxy must pass on.
+    pub fn is_undelivered(&self) -> bool {
+        self.is_undelivered.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether the origin can find the stream without the answer, because it has chosen the id.
+    fn has_chosen_id(&self) -> bool {
+        matches!(self.request, ResumeRequest::Offer(offer) if offer.id.is_some())
     }
 }
 
@@ -188,7 +201,8 @@ impl<'a, 's> PendingDial<'a, 's> {
     /// its reader stalls.
     ///
     /// The caller completes `silence` when the connection seems dead and it would rather try another one. The attempt
-    /// then ends with [`DialFailure::Silent`], unless payload has been sent, because then the dial cannot be repeated.
+    /// then ends with [`DialFailure::Silent`], unless payload has been sent that the caller can neither repeat nor find
+    /// by the id of its offer.
     ///
     /// On success, all bytes that were read from the local socket have been written to the stream. The exception is a
     /// resumable stream: bytes that were read after [`Self::seal_early_bytes`] remain in the [`EarlyBytes`].
@@ -213,6 +227,10 @@ impl<'a, 's> PendingDial<'a, 's> {
         // The other node may still be working on the dial. The reset notifies it that this node has given up.
         if let Err(DialFailure::Timeout | DialFailure::Silent) = result {
             self.send.reset(ResetCode::DeadlinePassed);
+        }
+        // This code keeps an agent that has accepted the offer from waiting for a request to resume.
+        if matches!(result, Err(DialFailure::Local(_))) && self.resumption.is_some() {
+            self.send.reset(ResetCode::SocketFailed);
         }
         result?;
 
@@ -241,6 +259,7 @@ impl<'a, 's> PendingDial<'a, 's> {
             () = &mut silence => return Err(DialFailure::Silent),
         }
 
+        let has_chosen_id = self.resumption.is_some_and(Resumption::has_chosen_id);
         let mut reader = FrameReader::default();
         let mut answer = pin!(reader.next(&mut self.recv));
         let answer = loop {
@@ -249,12 +268,18 @@ impl<'a, 's> PendingDial<'a, 's> {
                 answer = &mut answer => break answer?,
                 error = self.early.forward(&mut self.send) => return Err(DialFailure::Local(error)),
                 // A dial that cannot be repeated keeps waiting, because the connection may recover.
-                () = &mut silence => if !self.early.were_sent() {
+                () = &mut silence => if has_chosen_id || !self.early.were_sent() {
                     return Err(DialFailure::Silent);
                 },
             }
         };
 
+        if let (Some(resumption), Answer::Refused(refused)) = (self.resumption, &answer) {
+            let is_undelivered = refused.is_undelivered();
+            resumption
+                .is_undelivered
+                .store(is_undelivered, Ordering::Relaxed);
+        }
         let request = self.resumption.map(|resumption| &resumption.request);
         let opened = opened(answer, self.protocol, request)?;
         self.send.meter().set_dial(began.elapsed(), opened.report());

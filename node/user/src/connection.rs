@@ -16,6 +16,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::event::MoveReason;
+use super::resume::LastTickets;
 
 /// A connection counts as alive if the proxy has answered within this time.
 const FRESH_FOR: Duration = Duration::from_secs(2);
@@ -57,6 +58,7 @@ pub(super) struct UserConnection {
     answered_at: Mutex<Instant>,
     /// The proxies through which a stream could not resume, while it wants to try another one.
     pub(super) unable_to_resume: watch::Sender<Vec<NodeName>>,
+    pub(super) last_tickets: LastTickets,
 }
 
 impl UserConnection {
@@ -80,6 +82,7 @@ impl UserConnection {
             leave: watch::Sender::new(None),
             answered_at: Mutex::new(Instant::now()),
             unable_to_resume: watch::Sender::default(),
+            last_tickets: LastTickets::default(),
         }
     }
 

@@ -155,7 +155,7 @@ pub(super) async fn search(
             Some(Err(DialError::Refused {
                 reason: Reason::Timeout,
                 ..
-            })) => {}
+            })) if !early.were_sent() => {}
             Some(result) => {
                 if result.is_ok() {
                     detours.record(agent, Some(&spare.proxy));
@@ -205,15 +205,12 @@ async fn attempt(
         Err(failure) => failure,
     };
 
-    // A proxy reads the early bytes only after it has accepted the dial, so none has reached a target after a refusal.
-    let is_unsent = if let DialFailure::Refused(refused) = &failure {
+    if let DialFailure::Refused(refused) = &failure {
         spare.handle_refusal(refused);
-        true
-    } else {
-        !early.were_sent()
-    };
+    }
     let reason = failure.reason();
     let is_unable = reason.may_try_elsewhere()
         || matches!(reason, Reason::NoAgent | Reason::Lost | Reason::Unsupported);
-    (!is_unsent || !is_unable).then(|| Err(DialError::of(failure, spare.proxy.clone(), deadline)))
+    (early.were_sent() || !is_unable)
+        .then(|| Err(DialError::of(failure, spare.proxy.clone(), deadline)))
 }

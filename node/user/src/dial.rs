@@ -11,11 +11,12 @@ use mesh_proto::name::{AgentRef, NodeName};
 use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
 use mesh_proto::target::{IpProtocol, Target};
-use mesh_proto::wire::{Dial, Resume, ResumeAnswer, ResumeOffer, ResumeRequest};
+use mesh_proto::wire::{Dial, Resume, ResumeAnswer, ResumeRequest};
 use tokio::time::Instant;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::connection::{ProxyReach, UserConnection};
+use super::resume::Offer;
 use super::{ClientContext, ClientState, GaveUp, detour, head_start};
 
 /// The most connections on which one dial is tried.
@@ -26,10 +27,6 @@ const REPLACEMENT_WAIT: Duration = Duration::from_secs(3);
 
 /// How long after the deadline the client still waits, because the proxy's refusal at the deadline contains the cause.
 pub(super) const DEADLINE_GRACE: Duration = Duration::from_secs(1);
-
-/// The longest that the offer of a resumable stream waits for the first bytes of its socket. It waits a quarter of the
-/// round trip that they can save, and not at all below the resolution of timers.
-const EARLY_WAIT_MAX: Duration = Duration::from_millis(25);
 
 /// A target of an agent.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -120,8 +117,8 @@ pub(super) enum Purpose<'a> {
     Plain(IpProtocol),
     /// A plain stream to the signer, for a machine that had this certificate.
     EnrolAgain(&'a [u8]),
-    /// A stream that may be resumable, with this timeout.
-    Offer(Duration),
+    /// A stream that may be resumable.
+    Offer(&'a Offer),
     /// A new path.
     Resume(Resume),
 }
@@ -186,8 +183,6 @@ pub(super) async fn dial(
         };
         let may_retry = if let DialFailure::Refused(refused) = &failure {
             let proxy_leaves = connection.handle_refusal(refused);
-            // A proxy reads the payload of a user's dial only after it has accepted the dial, so no target has
-            // received any.
             let found_no_path = detour::is_without_path(refused.reason);
             let is_replaced = found_no_path && is_replaced_soon(context, &connection).await;
             if found_no_path && !is_replaced {
@@ -287,12 +282,9 @@ pub(super) async fn attempt(
             None
         }
         Purpose::EnrolAgain(_) => None,
-        Purpose::Offer(timeout) => {
-            let wait = Duration::from_millis(whole_ms(connection.quic.rtt() / 4));
-            Some(ResumeRequest::Offer(ResumeOffer {
-                timeout_ms: whole_ms(timeout),
-                early_bytes: pending.seal_early_bytes(wait.min(EARLY_WAIT_MAX)).await?,
-            }))
+        Purpose::Offer(offer) => {
+            let prepared = offer.prepare(context, connection, &request.agent, &mut pending);
+            Some(ResumeRequest::Offer(prepared.await?))
         }
         Purpose::Resume(resume) => Some(ResumeRequest::Resume(resume)),
     };
@@ -327,9 +319,12 @@ pub(super) async fn attempt(
             () = left_isolated_proxy => {}
         }
     };
-    let tunnel = pending
-        .request(dial, until, silence, &context.budget)
-        .await?;
+    let result = pending.request(dial, until, silence, &context.budget).await;
+    // A proxy reads the payload of a user's dial only after it has accepted the dial, so no target has received any.
+    if let Err(DialFailure::Refused(_)) = result {
+        early.begin_attempt();
+    }
+    let tunnel = result?;
     connection.mark_answered();
     tunnel.meter().on_end(Box::new(move |_| drop(in_use)));
     Ok(DialledStream {

@@ -17,9 +17,11 @@
 //!
 //! | file | contents |
 //! |---|---|
+//! | `resume/offer.rs` | decides whether a dial carries the client's first bytes, and finds them if its answer is lost |
 //! | `resume/search.rs` | finds the next path, after a loss or while the former one still works |
 //! | `resume/pauses.rs` | reports to the user that streams wait for a path, for all streams together |
 
+mod offer;
 mod pauses;
 mod search;
 
@@ -36,16 +38,18 @@ use mesh_io::tasks::when_woken;
 use mesh_link::dial::EarlyBytes;
 use mesh_link::quic::TunnelStream;
 use mesh_link::quic::stall::KeptBytes;
+use mesh_proto::refusal::Reason;
 use mesh_proto::resume::{Limits, ResumableStream};
 use mesh_proto::target::IpProtocol;
 use mesh_proto::wire::{ResumeAnswer, ResumeTicket};
 use tokio::time::Instant;
 
+pub(super) use self::offer::{LastTickets, Offer};
 pub(super) use self::pauses::Pauses;
 use self::search::PathSearch;
 use super::ClientContext;
 use super::connection::UserConnection;
-use super::dial::{self, DialError, Purpose, Request, acquire};
+use super::dial::{self, DialError, DialledStream, Purpose, Request, acquire};
 
 /// A stream to a target, after a successful dial. [`Self::forward`] connects it to a local socket.
 pub enum UserStream {
@@ -97,28 +101,65 @@ pub(super) async fn dial(
     mut early: EarlyBytes<'_>,
 ) -> Result<UserStream, DialError> {
     let timeout = *context.resume_timeout.lock();
-    let purpose = if timeout.is_zero() {
-        Purpose::Plain(IpProtocol::Tcp)
-    } else {
-        Purpose::Offer(timeout)
-    };
-
-    let dialled = dial::dial(context, request, purpose, &mut early).await?;
-    let Some(ResumeAnswer::Ticket(mut ticket)) = dialled.answer else {
+    if timeout.is_zero() {
+        let plain = Purpose::Plain(IpProtocol::Tcp);
+        let dialled = dial::dial(context, request, plain, &mut early).await?;
         return Ok(UserStream::Plain(dialled.tunnel));
+    }
+
+    // Only a dial with an id is repeated here, and the repetition has none.
+    let mut may_send_early = true;
+    let (dialled, mut ticket, attempts, was_discarded) = loop {
+        let offer = Offer::new(timeout, std::mem::take(&mut may_send_early));
+        let result = dial::dial(context, request, Purpose::Offer(&offer), &mut early).await;
+        match (result, offer.into_chosen()) {
+            (Ok(dialled), chosen) => {
+                let Some(ResumeAnswer::Ticket(ticket)) = dialled.answer else {
+                    return Ok(UserStream::Plain(dialled.tunnel));
+                };
+                let last_tickets = &dialled.connection.last_tickets;
+                last_tickets.set(&request.agent, Some(ticket));
+                let was_discarded = chosen.is_some_and(|(expected, _)| expected.id != ticket.id);
+                break (dialled, ticket, 0, was_discarded);
+            }
+            // A node on the path does not know ids, or the stream cannot resume.
+            (
+                Err(DialError::Refused {
+                    reason: Reason::Unsupported,
+                    ..
+                }),
+                Some((_, connection)),
+            ) => {
+                connection.last_tickets.set(&request.agent, None);
+            }
+            (Err(error @ DialError::Local(_)), _) => return Err(error),
+            (Err(_), Some((expected, _))) if early.were_sent() => {
+                let search = offer::find_stream(context, request, &expected);
+                if let Some((dialled, attempts)) = Box::pin(search).await? {
+                    break (dialled, expected, attempts, false);
+                }
+            }
+            (Err(error), _) => return Err(error),
+        }
     };
     ticket.timeout_ms = ticket.timeout_ms.min(whole_ms(timeout));
 
     // The first bytes belong to the stream: `sent` went out with the dial, and `later` must still be sent.
+    if was_discarded {
+        early.begin_attempt();
+    }
     let (sent, later) = early.into_parts();
     let mut stream = ResumableStream::origin(sent, Limits::WIRE);
     stream.handle_socket_bytes(later);
+    if attempts > 0 {
+        continue_found(&mut stream, &dialled)?;
+    }
 
     let origin = Origin {
         context: context.clone(),
         request: request.clone(),
         ticket,
-        attempts: 0,
+        attempts,
         tried: Arc::downgrade(&dialled.connection),
         is_on_detour: dialled.is_detour,
         attempted_at: None,
@@ -128,6 +169,17 @@ pub(super) async fn dial(
         stream,
         tunnel: dialled.tunnel,
     })))
+}
+
+/// Continues `stream` after the early bytes that the agent has received, as its answer to a request to resume states.
+fn continue_found(stream: &mut ResumableStream, dialled: &DialledStream) -> Result<(), DialError> {
+    match dialled.answer {
+        Some(ResumeAnswer::Received(count)) if stream.handle_new_path(count).is_ok() => Ok(()),
+        Some(_) | None => Err(DialError::Lost {
+            proxy: dialled.connection.proxy.clone(),
+            error: "the answer has no valid count of bytes".into(),
+        }),
+    }
 }
 
 /// What the user's end of one stream needs to find another path.

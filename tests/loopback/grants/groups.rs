@@ -86,6 +86,7 @@ async fn the_groups_of_the_certificate_decide_at_both_proxies() -> Result {
     let offer = ResumeRequest::Offer(ResumeOffer {
         timeout_ms: 600_000,
         early_bytes: 0,
+        id: None,
     });
     let first = connect(&nodes, "user:bob,group:ops").await?;
     let (answer, mut send, _recv) = quic::ask(

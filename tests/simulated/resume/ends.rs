@@ -12,13 +12,18 @@ use super::support::{
     DETECTION, MS, Resumable, SECOND, TIMEOUT, detached_streams, expect_no_request_to_resume,
 };
 
-/// Starts a fleet with these timeouts. That of the agent can only be set in a file.
-async fn with_timeouts(world: &mut World, origin: Duration, agent: Duration) -> Result<Resumable> {
+/// Returns the settings of an agent with this timeout, which can only be set in a file.
+pub(super) fn agent_settings(world: &World, timeout: Duration) -> Result<node::config::Settings> {
     let text = format!(
         "role = \"agent\"\n[agent]\nproxies = [\"proxy.example.com:7443\"]\nresume_timeout = \"{}s\"\n",
-        agent.as_secs()
+        timeout.as_secs()
     );
-    let settings = settings(world, Kind::Agent, &text)?;
+    settings(world, Kind::Agent, &text)
+}
+
+/// Starts a fleet with these timeouts.
+async fn with_timeouts(world: &mut World, origin: Duration, agent: Duration) -> Result<Resumable> {
+    let settings = agent_settings(world, agent)?;
     let fleet = Resumable::start_with(world, 2, &|plan| {
         plan.settings = settings.clone();
         Ok(())

@@ -88,7 +88,7 @@ impl Resumable {
 /// A listener on a host of its own.
 pub(super) struct Target {
     pub(super) address: SocketAddr,
-    listener: Box<dyn Listener>,
+    pub(super) listener: Box<dyn Listener>,
 }
 
 impl Target {

@@ -56,7 +56,7 @@ impl ServeContext {
     ) -> Arc<Self> {
         Arc::new(Self {
             health: Arc::new(HealthChecks::new(&pool, identity.service_errors.clone())),
-            resumable: ResumableStreams::new(pool.cut.clone()),
+            resumable: ResumableStreams::new(pool.cut.clone(), pool.random.bytes()),
             share: ShareState::new(share),
             embedded: EmbeddedServices::default(),
             attempts: AttemptLimits::default(),

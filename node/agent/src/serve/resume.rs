@@ -11,8 +11,10 @@
 //!   request, and passes the path to the stream. The origin numbers these requests, and the number is the *attempt*.
 //!
 //! Each stream has a task of its own (`resume/stream.rs`), because the tasks of a QUIC connection end with that
-//! connection. `resume/table.rs` finds the task for a request.
+//! connection. `resume/table.rs` finds the task for a request, and `resume/chosen_ids.rs` serves origins whose ticket
+//! was lost.
 
+mod chosen_ids;
 mod stream;
 mod table;
 
@@ -188,7 +190,12 @@ async fn admit(
     let entry = context.resumable.find(request.id, dial).ok_or_else(|| {
         let message =
             "the agent no longer has the stream: it has ended, or its time to resume has passed";
-        Refused::new(Reason::BadTarget, message)
+        let refused = Refused::new(Reason::BadTarget, message);
+        if context.resumable.withdraw(request.id) {
+            refused.undelivered()
+        } else {
+            refused
+        }
     })?;
     check_connected(context, &dial.target, entry.peer).await?;
 

@@ -317,11 +317,10 @@ impl Relay {
 
         // The stream ends instead of waiting for another path if:
         // - another node has ended it on purpose, by resetting the path with `Refused`;
-        // - `code` forbids another path, for example because the connection was closed when its peer exited;
-        // - the origin has not confirmed its ticket yet, the credential that it needs to resume.
+        // - `code` forbids another path, for example because the connection was closed when its peer exited.
         if error.reset_code() == ResetCode::Refused {
             RelayEvent::Ended(Err(RelayError::Ended))
-        } else if code.forbids_resumption() || !self.stream.is_resumable() {
+        } else if code.forbids_resumption() {
             RelayEvent::Ended(Err(error.into()))
         } else {
             RelayEvent::Detached(error)

@@ -120,10 +120,6 @@ impl<'a> EarlyBytes<'a> {
     ///
     /// Bytes that miss the limit are delayed by a round trip. If the buffer is empty, this therefore first waits up to
     /// `wait` for some.
-    ///
-    /// A resumable stream carries its bytes in frames, but the early bytes are sent before it is known whether the
-    /// agent agrees to that. The request therefore states their number, and no more may follow before the answer. Later
-    /// bytes lose a round trip, so if the buffer is empty, this first waits at most `wait` for some.
     pub(super) async fn seal(&mut self, wait: Duration) -> io::Result<u16> {
         let can_send = self.socket.is_some() && !self.is_deferred;
         if can_send && self.buffer.is_empty() && !wait.is_zero() {

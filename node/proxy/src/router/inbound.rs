@@ -361,6 +361,13 @@ impl InboundStream<'_> {
                     // that it comes from a node further along the path.
                     refused = refused.understood();
                 }
+                if request
+                    .resumption
+                    .as_deref()
+                    .is_some_and(Resumption::is_undelivered)
+                {
+                    refused = refused.undelivered();
+                }
                 refuse(&mut send, &mut recv, refused).await;
                 // The agent would keep the target's connection open until its timeout. The notice can take a minute, so
                 // the client's stream is released first.

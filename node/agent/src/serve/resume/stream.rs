@@ -47,6 +47,10 @@ use crate::serve::revocation::stream_revoked;
 /// never sees it. After this time the agent resets the path, which the origin notices without reading.
 const MOVE_PATIENCE: Duration = Duration::from_secs(3);
 
+/// The longest wait for a path if the origin has not confirmed its ticket. It may have given the dial up, and the target
+/// should then not stay connected for a timeout of hours.
+const UNCONFIRMED_TIMEOUT_MAX: Duration = Duration::from_secs(15);
+
 /// Starts the task of a new stream, whose first path is `tunnel`. The task first answers the dial with a ticket, which
 /// the origin must present to resume the stream.
 pub(super) fn spawn(
@@ -55,24 +59,37 @@ pub(super) fn spawn(
     new: NewStream,
     tunnel: TunnelStream,
 ) {
-    let ticket = ResumeTicket {
-        id: ResumeId(context.pool.random.bytes()),
-        instance: context.pool.instance,
-        timeout_ms: new.offer.timeout_ms,
-    };
     // The stream keeps sent bytes until they are acknowledged. The node's memory budget charges them to this client.
     let client: Weak<dyn StreamClient> = Arc::<_>::downgrade(&new.dial) as _;
     let tasks = context.resumable.tasks.clone();
 
+    let offer = new.offer;
+    let random_id = ResumeId(context.pool.random.bytes());
+    let entry = context
+        .resumable
+        .insert(offer.id, random_id, new.dial, new.peer);
+    let ticket = ResumeTicket {
+        id: entry.id,
+        instance: context.pool.instance,
+        timeout_ms: offer.timeout_ms,
+        id_prefix: Some(context.resumable.id_prefix()),
+    };
+    // Early bytes with an id are delivered only under that id, because the origin may send them again in another dial.
+    let state = if offer.id.is_none_or(|chosen| chosen == entry.id) {
+        ResumableStream::agent(offer.early_bytes, Limits::WIRE)
+    } else {
+        ResumableStream::agent_without_early_bytes(offer.early_bytes, Limits::WIRE)
+    };
+
     // Boxed, because the state of the async block below would otherwise contain it twice.
     let mut stream = Box::new(ServedStream {
         relay: Relay::new(
-            ResumableStream::agent(new.offer.early_bytes, Limits::WIRE),
+            state,
             new.target.socket,
             (tunnel, opened(ResumeAnswer::Ticket(ticket))),
             KeptBytes::new(&context.pool.budget, Some(client)),
         ),
-        entry: context.resumable.insert(ticket.id, new.dial, new.peer),
+        entry,
         timeout: Duration::from_millis(ticket.timeout_ms),
         first_proxy: connection.proxy.clone(),
         connection: Some(connection),
@@ -211,10 +228,14 @@ impl ServedStream {
             }
         };
 
-        self.context.resumable.remove(&self.entry);
+        self.context
+            .resumable
+            .remove(&self.entry, self.relay.stream());
         if let Err(error) = self.relay.end(result).await {
             self.cut = error.cause();
-            let is_unresumed = matches!(error, RelayError::NotResumed { .. });
+            // Without a confirmation, the origin has usually dialled again, and no user has lost the stream.
+            let is_unresumed = matches!(error, RelayError::NotResumed { .. })
+                && self.relay.stream().is_confirmed();
             self.context
                 .pool
                 .metrics
@@ -300,7 +321,10 @@ impl ServedStream {
         };
         let _detached = GaugeGuard::new(&context.pool.metrics.detached_streams);
 
-        let timeout = self.timeout.min(timeout);
+        let mut timeout = self.timeout.min(timeout);
+        if !self.relay.stream().is_confirmed() {
+            timeout = timeout.min(UNCONFIRMED_TIMEOUT_MAX);
+        }
         let until = Instant::now() + timeout + RECONNECT_GRACE;
         // While this token exists, the pool treats a new proxy connection as urgent.
         let _waiting = context.pool.transports.waiting_streams.token();
@@ -325,7 +349,9 @@ impl ServedStream {
 
 impl Drop for ServedStream {
     fn drop(&mut self) {
-        self.context.resumable.remove(&self.entry);
+        self.context
+            .resumable
+            .remove(&self.entry, self.relay.stream());
         let access = AccessEntry {
             pool: &self.context.pool,
             proxy: &self.first_proxy,

@@ -12,6 +12,7 @@
 //! limits the number of detached streams of each *principal*, the identity that has opened them.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,14 +21,15 @@ use mesh_io::throttle::Throttle;
 use mesh_link::quic::TunnelStream;
 use mesh_pool::connections::ProxyConnectionHandle;
 use mesh_proto::principal::Principal;
-use mesh_proto::resume::Violation;
-use mesh_proto::wire::{Dial, ResumeId};
+use mesh_proto::resume::{ResumableStream, Violation};
+use mesh_proto::wire::{Dial, IdPrefix, ResumeId};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::LOG_TARGET;
+use super::chosen_ids::ChosenIds;
 use crate::serve::ServedDial;
 use crate::serve::targets::Reached;
 
@@ -43,7 +45,7 @@ const REFUSED_GRACE: Duration = Duration::from_secs(3);
 /// A stream is in the table from [`Self::insert`], just before its task starts, until that task calls [`Self::remove`].
 #[derive(Debug)]
 pub(crate) struct ResumableStreams {
-    by_id: Mutex<BTreeMap<ResumeId, Arc<StreamEntry>>>,
+    ids: Mutex<Ids>,
     /// The number of [`DetachedGuard`]s of each principal.
     detached: Mutex<BTreeMap<Principal, u32>>,
     limit_warnings: Mutex<Throttle>,
@@ -51,11 +53,21 @@ pub(crate) struct ResumableStreams {
     pub(super) tasks: TrackedExecutor,
 }
 
+/// One lock covers both, so that no request finds an id in neither while its stream delivers bytes.
+#[derive(Debug)]
+struct Ids {
+    open: BTreeMap<ResumeId, Arc<StreamEntry>>,
+    chosen: ChosenIds,
+}
+
 impl ResumableStreams {
-    /// Creates an empty table. Cancelling `cut` ends the tasks of all its streams.
-    pub(crate) fn new(cut: CancellationToken) -> Self {
+    /// Creates an empty table. Cancelling `cut` ends the tasks of all its streams. `id_prefix` must be random.
+    pub(crate) fn new(cut: CancellationToken, id_prefix: IdPrefix) -> Self {
         Self {
-            by_id: Mutex::default(),
+            ids: Mutex::new(Ids {
+                open: BTreeMap::new(),
+                chosen: ChosenIds::new(id_prefix),
+            }),
             detached: Mutex::default(),
             limit_warnings: Mutex::new(Throttle::every(WARNING_INTERVAL)),
             tasks: TrackedExecutor::new(cut),
@@ -67,13 +79,24 @@ impl ResumableStreams {
         self.tasks.join().await;
     }
 
-    /// Adds the stream that `dial` has opened, and returns its entry.
+    /// Returns the prefix of the ids that origins may choose.
+    pub(super) fn id_prefix(&self) -> IdPrefix {
+        self.ids.lock().chosen.prefix()
+    }
+
+    /// Adds the stream that `dial` has opened, and returns its entry. It gets the id that the origin has `chosen` if
+    /// that is free, and otherwise the `random` one.
     pub(super) fn insert(
         &self,
-        id: ResumeId,
+        chosen: Option<ResumeId>,
+        random: ResumeId,
         dial: Arc<ServedDial>,
         peer: Reached,
     ) -> Arc<StreamEntry> {
+        let mut ids = self.ids.lock();
+        let id = chosen
+            .filter(|id| ids.chosen.is_free(*id) && !ids.open.contains_key(id))
+            .unwrap_or(random);
         let entry = Arc::new(StreamEntry {
             id,
             dial,
@@ -82,15 +105,26 @@ impl ResumableStreams {
             arrived: Notify::new(),
             refusals: Notify::new(),
         });
-        self.by_id.lock().insert(id, entry.clone());
+        ids.open.insert(id, entry.clone());
         entry
     }
 
     /// Removes a stream, and drops a new path that its task has not taken yet. It may be called more than once.
     ///
     /// A request that has already found the entry fails too, because the entry then has the highest possible attempt.
-    pub(super) fn remove(&self, entry: &StreamEntry) {
-        self.by_id.lock().remove(&entry.id);
+    pub(super) fn remove(&self, entry: &StreamEntry, stream: &ResumableStream) {
+        let mut ids = self.ids.lock();
+        // A late copy of the dial can have taken a chosen id since the first call.
+        if let Entry::Occupied(open) = ids.open.entry(entry.id)
+            && std::ptr::eq(Arc::as_ptr(open.get()), entry)
+        {
+            open.remove();
+            if !stream.is_confirmed() && stream.received_count() > 0 {
+                ids.chosen.record_delivery(entry.id);
+            }
+        }
+        drop(ids);
+
         let ended = Requests {
             attempt: u64::MAX,
             ..Requests::default()
@@ -101,9 +135,15 @@ impl ResumableStreams {
 
     /// Returns the stream, if it has the principal and the target of `dial`.
     pub(super) fn find(&self, id: ResumeId, dial: &Dial) -> Option<Arc<StreamEntry>> {
-        let entry = self.by_id.lock().get(&id)?.clone();
+        let entry = self.ids.lock().open.get(&id)?.clone();
         let first = &entry.dial.dial;
         (first.principal == dial.principal && first.target == dial.target).then_some(entry)
+    }
+
+    /// Returns whether no byte was delivered under an id that an origin has chosen. If so, none will be.
+    pub(super) fn withdraw(&self, id: ResumeId) -> bool {
+        let mut ids = self.ids.lock();
+        !ids.open.contains_key(&id) && ids.chosen.withdraw(id)
     }
 
     /// Counts a detached stream until the guard is dropped.
@@ -176,7 +216,7 @@ pub(super) struct NewPath {
 /// permanently. The stream's task waits in [`Self::next_path`], and while it is detached also in [`Self::refused`].
 #[derive(Debug)]
 pub(super) struct StreamEntry {
-    id: ResumeId,
+    pub(super) id: ResumeId,
     /// The dial that opened the stream.
     pub(super) dial: Arc<ServedDial>,
     /// What the stream is connected to. Each request to resume checks that this is still allowed.
