@@ -210,3 +210,57 @@ async fn a_refusal_ends_only_a_detached_stream_of_its_own_principal() -> Result 
     let _last = notify(&alice, 4).await?;
     until_detached(0.0).await
 }
+
+/// A proxy can send a dial twice, and its second copy can arrive after the stream of the first has ended.
+#[tokio::test]
+async fn a_chosen_id_carries_bytes_only_once() -> Result {
+    let mesh = EchoAgents::start(vec![grant(&["user:*"], &[], &[])?], &["a1"]).await?;
+    let alice = mesh.user("alice").await?;
+    let offer = async |id| {
+        let request = ResumeRequest::Offer(ResumeOffer {
+            timeout_ms: 600_000,
+            early_bytes: 0,
+            id,
+        });
+        match accepted(&alice, request).await? {
+            (ResumeAnswer::Ticket(ticket), path) => Ok((ticket, path)),
+            (other, _) => bail!("{other:?}"),
+        }
+    };
+    let (earlier, _path) = offer(None).await?;
+    let prefix = earlier.id_prefix.context("no prefix")?;
+    let request = |byte, attempt| Resume {
+        instance: earlier.instance,
+        id: ResumeId([byte; 16]).with_prefix(prefix),
+        attempt,
+        received: 0,
+    };
+
+    // The origin asks before its dial has arrived.
+    let withdrawn = request(1, 1);
+    ensure!(refused(&alice, ECHO, withdrawn).await?.is_undelivered());
+    ensure!(offer(Some(withdrawn.id)).await?.0.id != withdrawn.id);
+
+    let found = request(2, 1);
+    let (ticket, _unconfirmed) = offer(Some(found.id)).await?;
+    ensure!(ticket.id == found.id);
+    let (_, mut path) = accepted(&alice, ResumeRequest::Resume(found)).await?;
+    path.0.write_all(&[&ACK[..], &[0; 8]].concat()).await?;
+    echoes(&mut path).await?;
+    path.0.reset(ResetCode::SocketFailed.code().into())?;
+    let _ = tokio::time::timeout(probe::PATIENCE, path.1.read_to_end(1024)).await?;
+
+    // An outdated attempt cannot take the stream over while the agent has not seen the reset yet.
+    let ended = async {
+        loop {
+            let refusal = refused(&alice, ECHO, found).await?;
+            if refusal.reason == Reason::BadTarget {
+                return anyhow::Ok(refusal);
+            }
+        }
+    };
+    let refusal = tokio::time::timeout(probe::PATIENCE, ended).await??;
+    ensure!(!refusal.is_undelivered());
+    ensure!(offer(Some(found.id)).await?.0.id != found.id);
+    Ok(())
+}

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::connection::{ProxyReach, UserConnection};
-use super::resume::Offer;
+use super::resume::{LostOffer, Offer};
 use super::{ClientContext, ClientState, GaveUp, detour, head_start};
 
 /// The most connections on which one dial is tried.
@@ -121,6 +121,8 @@ pub(super) enum Purpose<'a> {
     Offer(&'a Offer),
     /// A new path.
     Resume(Resume),
+    /// A path for the stream of an offer that has had no answer.
+    Find(&'a LostOffer),
 }
 
 /// A dial that has succeeded.
@@ -287,6 +289,7 @@ pub(super) async fn attempt(
             Some(ResumeRequest::Offer(prepared.await?))
         }
         Purpose::Resume(resume) => Some(ResumeRequest::Resume(resume)),
+        Purpose::Find(lost) => Some(ResumeRequest::Resume(lost.next_request())),
     };
     let resumption = resumption.map(Resumption::new);
     pending.set_resumption(resumption.as_ref());
@@ -320,9 +323,12 @@ pub(super) async fn attempt(
         }
     };
     let result = pending.request(dial, until, silence, &context.budget).await;
-    // A proxy reads the payload of a user's dial only after it has accepted the dial, so no target has received any.
-    if let Err(DialFailure::Refused(_)) = result {
+    if let Err(DialFailure::Refused(refused)) = &result {
+        // A proxy reads the payload of a user's dial only after it has accepted the dial, so no target has received any.
         early.begin_attempt();
+        if let Purpose::Find(lost) = purpose {
+            lost.handle_refusal(refused);
+        }
     }
     let tunnel = result?;
     connection.mark_answered();

@@ -44,7 +44,7 @@ use mesh_proto::target::IpProtocol;
 use mesh_proto::wire::{ResumeAnswer, ResumeTicket};
 use tokio::time::Instant;
 
-pub(super) use self::offer::{LastTickets, Offer};
+pub(super) use self::offer::{LastTickets, LostOffer, Offer};
 pub(super) use self::pauses::Pauses;
 use self::search::PathSearch;
 use super::ClientContext;
@@ -134,8 +134,12 @@ pub(super) async fn dial(
             }
             (Err(error @ DialError::Local(_)), _) => return Err(error),
             (Err(_), Some((expected, _))) if early.were_sent() => {
-                let search = offer::find_stream(context, request, &expected);
-                if let Some((dialled, attempts)) = Box::pin(search).await? {
+                let found = tokio::select! {
+                    biased;
+                    found = Box::pin(LostOffer::new(expected).find_stream(context, request)) => found?,
+                    error = early.fill() => return Err(DialError::Local(error)),
+                };
+                if let Some((dialled, attempts)) = found {
                     break (dialled, expected, attempts, false);
                 }
             }

@@ -6,17 +6,19 @@
 //! needs the prefix in an earlier ticket of that agent. Without one, the bytes wait for the answer.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use mesh_io::clock::whole_ms;
 use mesh_io::forward::resumable::RECONNECT_GRACE;
 use mesh_link::dial::{DialFailure, EarlyBytes, PendingDial};
+use mesh_proto::backoff::Backoff;
 use mesh_proto::name::AgentRef;
 use mesh_proto::refusal::Reason;
-use mesh_proto::wire::{Resume, ResumeId, ResumeOffer, ResumeTicket};
+use mesh_proto::wire::{Refused, Resume, ResumeId, ResumeOffer, ResumeTicket};
 use parking_lot::Mutex;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep};
 
 use crate::ClientContext;
 use crate::connection::UserConnection;
@@ -29,8 +31,8 @@ const EARLY_WAIT_MAX: Duration = Duration::from_millis(25);
 /// The most agents whose last ticket a connection keeps.
 const AGENTS_MAX: usize = 1024;
 
-/// The pause between two requests for a stream whose answer was lost.
-const RETRY_PAUSE: Duration = Duration::from_millis(250);
+/// The pauses between requests for a stream whose answer was lost.
+const RETRIES: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(5));
 
 /// The last ticket of each agent on one connection, if it permits chosen ids.
 #[derive(Debug, Default)]
@@ -108,48 +110,70 @@ impl Offer {
     }
 }
 
-/// Requests a path for the stream of an unanswered offer. Returns the path and the number of its request, or `None` if
-/// the agent has not delivered the early bytes, so that the dial may be repeated.
-pub(super) async fn find_stream(
-    context: &ClientContext,
-    request: &Request,
-    ticket: &ResumeTicket,
-) -> Result<Option<(DialledStream, u64)>, DialError> {
-    let waited = Duration::from_millis(ticket.timeout_ms) + RECONNECT_GRACE;
-    let until = Instant::now() + waited;
-    let deadline = context.config.dial_deadline;
-    let _waiting = context.transports.waiting_streams.token();
-    let mut error = DialError::NoProxy { waited };
-    let mut resume = Resume {
-        instance: ticket.instance,
-        id: ticket.id,
-        attempt: 0,
-        received: 0,
-    };
+/// An offer with early bytes that has had no answer, and the requests to resume its stream.
+#[derive(Debug)]
+pub(crate) struct LostOffer {
+    /// The ticket that the offer has expected.
+    ticket: ResumeTicket,
+    attempts: AtomicU64,
+    is_undelivered: AtomicBool,
+}
 
-    while Instant::now() < until
-        && let Ok(acquired) = timeout_at(until, dial::acquire(context, &Weak::new())).await
-    {
-        let (connection, in_use) = acquired?;
-        resume.attempt += 1;
-        let terms = (Purpose::Resume(resume), deadline);
-        let mut early = EarlyBytes::default();
-        let attempt = dial::attempt(context, (&connection, in_use), request, terms, &mut early);
-        let failure = match attempt.await {
-            Ok(dialled) => return Ok(Some((dialled, resume.attempt))),
-            Err(DialFailure::Refused(refused)) if refused.is_undelivered() => return Ok(None),
-            Err(failure) => failure,
-        };
-
-        if let DialFailure::Refused(refused) = &failure {
-            connection.handle_refusal(refused);
+impl LostOffer {
+    pub(super) fn new(ticket: ResumeTicket) -> Self {
+        Self {
+            ticket,
+            attempts: AtomicU64::new(0),
+            is_undelivered: AtomicBool::new(false),
         }
-        let is_final = matches!(failure.reason(), Reason::NotAllowed | Reason::BadTarget);
-        error = DialError::of(failure, connection.proxy.clone(), deadline);
-        if is_final {
-            break;
-        }
-        sleep(RETRY_PAUSE).await;
     }
-    Err(error)
+
+    pub(crate) fn next_request(&self) -> Resume {
+        Resume {
+            instance: self.ticket.instance,
+            id: self.ticket.id,
+            attempt: self.attempts.fetch_add(1, Ordering::Relaxed) + 1,
+            received: 0,
+        }
+    }
+
+    pub(crate) fn handle_refusal(&self, refused: &Refused) {
+        self.is_undelivered
+            .fetch_or(refused.is_undelivered(), Ordering::Relaxed);
+    }
+
+    /// Requests a path for the stream. Returns the path and the number of its request, or `None` if the agent has not
+    /// delivered the early bytes, so that the dial may be repeated.
+    pub(super) async fn find_stream(
+        self,
+        context: &ClientContext,
+        request: &Request,
+    ) -> Result<Option<(DialledStream, u64)>, DialError> {
+        let until =
+            Instant::now() + Duration::from_millis(self.ticket.timeout_ms) + RECONNECT_GRACE;
+        let _waiting = context.transports.waiting_streams.token();
+        let mut backoff = RETRIES;
+        loop {
+            let mut no_payload = EarlyBytes::default();
+            let result = dial::dial(context, request, Purpose::Find(&self), &mut no_payload).await;
+            let error = match result {
+                Ok(dialled) => return Ok(Some((dialled, self.attempts.into_inner()))),
+                Err(_) if self.is_undelivered.load(Ordering::Relaxed) => return Ok(None),
+                Err(error) => error,
+            };
+
+            let is_final = matches!(
+                error,
+                DialError::Ended(_)
+                    | DialError::Refused {
+                        reason: Reason::NotAllowed | Reason::BadTarget,
+                        ..
+                    }
+            );
+            if is_final || Instant::now() >= until {
+                return Err(error);
+            }
+            sleep(backoff.next_delay()).await;
+        }
+    }
 }

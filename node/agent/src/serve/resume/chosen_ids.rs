@@ -19,7 +19,7 @@ const IDS_MAX: usize = 16_384;
 /// Why an id that has no open stream cannot be used again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Fate {
-    /// Its stream has delivered bytes, and has ended before the origin was known to have an answer.
+    /// Its stream has delivered bytes, and has ended.
     Delivered,
     /// The agent has promised that it delivers nothing.
     Withdrawn,
@@ -50,7 +50,8 @@ impl ChosenIds {
         id.0.starts_with(&self.prefix) && !self.used.contains_key(&id)
     }
 
-    /// Records the end of a stream that has delivered bytes, of which its origin may not know.
+    /// Records the end of a stream that has delivered bytes, if its origin may still ask about them, or if a copy of its
+    /// dial may still arrive with them.
     pub(super) fn record_delivery(&mut self, id: ResumeId) {
         self.record(id, Fate::Delivered);
     }

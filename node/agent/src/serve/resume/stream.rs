@@ -96,6 +96,7 @@ pub(super) fn spawn(
         pending_move: None,
         started: new.started,
         resumptions: 0,
+        was_found: false,
         cut: None,
         _work: new.work,
         context,
@@ -162,6 +163,8 @@ struct ServedStream {
     started: Instant,
     /// The number of paths after the first one.
     resumptions: u64,
+    /// Whether the origin has had to find the stream by its id, because its dial got no answer.
+    was_found: bool,
     /// Why the stream was cut off, for the access log.
     cut: Option<&'static str>,
     /// Makes a draining agent wait for this stream.
@@ -228,9 +231,7 @@ impl ServedStream {
             }
         };
 
-        self.context
-            .resumable
-            .remove(&self.entry, self.relay.stream());
+        self.leave_table();
         if let Err(error) = self.relay.end(result).await {
             self.cut = error.cause();
             // Without a confirmation, the origin has usually dialled again, and no user has lost the stream.
@@ -243,6 +244,14 @@ impl ServedStream {
                 .inc_by(is_unresumed.into());
             tracing::debug!(target: LOG_TARGET, %error, "a stream failed");
         }
+    }
+
+    /// Removes the stream from the agent's table. A proxy can send a dial twice, so the copy that carries the early
+    /// bytes may still be on its way if the origin has found the stream without them.
+    fn leave_table(&self) {
+        let stream = self.relay.stream();
+        let keeps_id = stream.received_count() > 0 && (self.was_found || !stream.is_confirmed());
+        self.context.resumable.remove(&self.entry, keeps_id);
     }
 
     /// Returns an event if the change has detached the relay from its path.
@@ -293,6 +302,7 @@ impl ServedStream {
             self.connection = Some(path.connection);
             self.pending_move = None;
             self.resumptions += 1;
+            self.was_found |= !self.relay.stream().is_confirmed();
         }
         // Fails if the connection of the request has ended.
         let _ = path.outcome.send(attached);
@@ -349,9 +359,7 @@ impl ServedStream {
 
 impl Drop for ServedStream {
     fn drop(&mut self) {
-        self.context
-            .resumable
-            .remove(&self.entry, self.relay.stream());
+        self.leave_table();
         let access = AccessEntry {
             pool: &self.context.pool,
             proxy: &self.first_proxy,

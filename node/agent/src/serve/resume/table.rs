@@ -21,7 +21,7 @@ use mesh_io::throttle::Throttle;
 use mesh_link::quic::TunnelStream;
 use mesh_pool::connections::ProxyConnectionHandle;
 use mesh_proto::principal::Principal;
-use mesh_proto::resume::{ResumableStream, Violation};
+use mesh_proto::resume::Violation;
 use mesh_proto::wire::{Dial, IdPrefix, ResumeId};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
@@ -112,14 +112,16 @@ impl ResumableStreams {
     /// Removes a stream, and drops a new path that its task has not taken yet. It may be called more than once.
     ///
     /// A request that has already found the entry fails too, because the entry then has the highest possible attempt.
-    pub(super) fn remove(&self, entry: &StreamEntry, stream: &ResumableStream) {
+    ///
+    /// With `keeps_id`, no other stream gets its id: see [`ChosenIds::record_delivery`].
+    pub(super) fn remove(&self, entry: &StreamEntry, keeps_id: bool) {
         let mut ids = self.ids.lock();
         // A late copy of the dial can have taken a chosen id since the first call.
         if let Entry::Occupied(open) = ids.open.entry(entry.id)
             && std::ptr::eq(Arc::as_ptr(open.get()), entry)
         {
             open.remove();
-            if !stream.is_confirmed() && stream.received_count() > 0 {
+            if keeps_id {
                 ids.chosen.record_delivery(entry.id);
             }
         }
