@@ -145,8 +145,14 @@ fn abandoned_requests_are_counted_promptly_and_once() -> Result {
         Departure::Reset,
         Departure::CancelHttp2,
     ] {
-        // A client that leaves early shows nothing about the site.
-        for (patience, is_failing) in [(5 * SECOND, true), (SECOND / 2, false)] {
+        // A client that leaves early shows nothing about the site, but the proxy keeps waiting after a close. A request
+        // with a body may be a healthy stream.
+        let failing_after = match departure {
+            Departure::Close(GET) => [Some(10), Some(300)],
+            Departure::Close(_) => [None, None],
+            Departure::Reset | Departure::CancelHttp2 => [Some(10), None],
+        };
+        for (patience, failing_after) in [5 * SECOND, SECOND / 2].into_iter().zip(failing_after) {
             println!("{departure:?} after {patience:?}");
             sim::run(
                 "abandoned_requests_are_counted_promptly_and_once",
@@ -157,8 +163,9 @@ fn abandoned_requests_are_counted_promptly_and_once() -> Result {
                         sleep(3 * SECOND).await;
                         assert_counted(world, proxy, "abandoned", count.into(), patience)?;
                     }
-                    for pause in [10 * SECOND, 300 * SECOND] {
-                        sleep(pause).await;
+                    for pause in [10, 300] {
+                        sleep(pause * SECOND).await;
+                        let is_failing = failing_after.is_some_and(|after| pause >= after);
                         assert_counted(world, proxy, "abandoned", 4.0, patience)?;
                         let failing_seconds =
                             world.metrics(proxy)?.sum("mesh_site_failing_seconds");

@@ -41,8 +41,7 @@ use crate::router::stream::open::client_name;
 /// usual timeouts of API clients, and above the time in which a page cancels a request that it no longer needs.
 const PATIENCE_MIN: Duration = Duration::from_secs(2);
 
-/// A request without a body is a failure after this time, even if its client still waits. One with a body may itself
-/// be slow.
+/// A request is a failure after this time, even if its client still waits.
 const UNANSWERED_AFTER: Duration = Duration::from_secs(60);
 
 /// An HTTP/1 client that has only finished sending closes its side within this time after its request. One that closes
@@ -92,10 +91,10 @@ pub(super) struct AccessLogEntry {
     received_bytes: AtomicU64,
     complete: AtomicBool,
     is_open_ended: AtomicBool,
-    is_bodyless: bool,
-    /// Whether it has counted as a failure of its site because of [`UNANSWERED_AFTER`].
-    is_overdue: AtomicBool,
-    /// Whether the metrics have the request. They get it once: with its response, or when its client gives up.
+    /// Whether a missing response would still be a failure of the site. A request with a body may itself be slow, or be
+    /// a gRPC stream that gets no head before its first message.
+    may_hang: AtomicBool,
+    /// Whether the counters have the request. They get it once: with its response, or when its client gives up.
     is_counted: AtomicBool,
     cut: OnceLock<&'static str>,
     open_lines: OpenLines,
@@ -146,8 +145,7 @@ impl AccessLogEntry {
             received_bytes: AtomicU64::new(0),
             complete: AtomicBool::new(false),
             is_open_ended: AtomicBool::new(false),
-            is_bodyless: bodyless,
-            is_overdue: AtomicBool::new(false),
+            may_hang: AtomicBool::new(bodyless),
             is_counted: AtomicBool::new(false),
             cut: OnceLock::new(),
             open_lines: OpenLines::default(),
@@ -282,12 +280,17 @@ impl AccessLogEntry {
 
     /// For a request that its client repeats at once in another way.
     pub(super) fn exclude_from_metrics(&self) {
+        self.may_hang.store(false, Ordering::Relaxed);
         self.is_counted.store(true, Ordering::Relaxed);
     }
 
-    /// Updates the metrics. Only the first call has an effect.
+    /// Updates the metrics. After the first call, only the site's health can change, as by a response that its client
+    /// has not waited for.
     fn count(&self, end: RequestEnd, outcome: Option<Outcome>, duration: Duration) {
         if self.is_counted.swap(true, Ordering::Relaxed) {
+            if let Some(outcome) = outcome {
+                self.record_outcome(outcome, duration);
+            }
             return;
         }
         let metrics = self.metrics();
@@ -315,12 +318,24 @@ impl AccessLogEntry {
     }
 
     fn count_as_abandoned(&self, left_at: Instant) {
-        let has_waited = self.waited_for_target(left_at) >= PATIENCE_MIN;
-        let is_failure = (has_waited || self.connection.is_abandoned())
-            && self.destination.lock().is_some()
-            && !self.is_overdue.load(Ordering::Relaxed);
-        let outcome = is_failure.then_some(Outcome::Failed);
-        self.count(RequestEnd::Abandoned, outcome, left_at - self.started);
+        if self.waited_for_target(left_at) >= PATIENCE_MIN || self.connection.is_abandoned() {
+            self.count_as_unanswered();
+        }
+        self.count(RequestEnd::Abandoned, None, left_at - self.started);
+    }
+
+    fn count_as_unanswered(&self) {
+        if self.may_hang.swap(false, Ordering::Relaxed) && self.destination.lock().is_some() {
+            self.record_outcome(Outcome::Failed, Duration::ZERO);
+        }
+    }
+
+    fn record_outcome(&self, outcome: Outcome, duration: Duration) {
+        if let Some(site) = self.site()
+            && let Some(outcomes) = self.metrics().site_outcomes(site)
+        {
+            outcomes.record(outcome, duration);
+        }
     }
 
     /// The first call divides the time so far.
@@ -354,16 +369,12 @@ impl AccessLogEntry {
 
     /// Call it regularly while the request is open, because an application that hangs returns no error.
     pub(super) fn check_for_hang(&self) {
+        if self.status.load(Ordering::Relaxed) != 0 {
+            return;
+        }
         self.check_for_departure();
-        if self.is_bodyless
-            && !self.is_counted.load(Ordering::Relaxed)
-            && self.started.elapsed() >= UNANSWERED_AFTER
-            && self.destination.lock().is_some()
-            && !self.is_overdue.swap(true, Ordering::Relaxed)
-            && let Some(site) = self.site()
-            && let Some(outcomes) = self.metrics().site_outcomes(site)
-        {
-            outcomes.record(Outcome::Failed, Duration::ZERO);
+        if self.started.elapsed() >= UNANSWERED_AFTER {
+            self.count_as_unanswered();
         }
     }
 
