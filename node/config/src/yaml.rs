@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::ops::RangeInclusive;
 
 use serde_saphyr::granit_parser::{Event, Marker, Parser, ScalarStyle, StrInput, Tag};
 use toml::Spanned;
@@ -18,8 +19,8 @@ use super::syntax::line_at;
 /// The deepest nesting, also after aliases are expanded. The deepest key needs five levels.
 const LEVELS_MAX: usize = 32;
 
-/// The limit for the memory of all copies that anchors and aliases cause.
-const COPIED_BYTES_MAX: usize = 64 << 20;
+/// The limit for the memory of all copies that anchors and aliases cause, in the smallest and in the largest file.
+const COPIED_BYTES: RangeInclusive<usize> = 64 << 20..=512 << 20;
 
 /// The memory of a value besides its text. The load converts it several times, and records its key and its place.
 const VALUE_BYTES: usize = 256;
@@ -272,11 +273,11 @@ impl<'t> YamlReader<'t, '_> {
         if value.is_table() {
             self.copied_bytes += TABLE_BYTES;
         }
-        if self.copied_bytes > COPIED_BYTES_MAX {
-            let what = format!(
-                "has aliases that expand to more than {} MiB",
-                COPIED_BYTES_MAX >> 20
-            );
+        // The limit grows with the file, because thousands of sites may share one long list.
+        let limit =
+            (self.text.len() * VALUE_BYTES).clamp(*COPIED_BYTES.start(), *COPIED_BYTES.end());
+        if self.copied_bytes > limit {
+            let what = format!("has aliases that expand to more than {} MiB", limit >> 20);
             return self.abort(offset, &what, "use fewer, and name long lists in [sets]");
         }
         for entry in value.as_array().into_iter().flatten() {

@@ -152,6 +152,20 @@ fn errors_have_the_line_and_the_syntax_of_their_file() {
 }
 
 #[test]
+fn thousands_of_sites_may_share_a_long_list() {
+    let networks: Vec<_> = (0..80)
+        .map(|number| format!("10.0.{number}.0/24"))
+        .collect();
+    let mut text = format!("site:\n- allow_from: &offices [{}]\n", networks.join(", "));
+    for number in 0..4000 {
+        text += &format!(
+            "- {{name: site-{number}.example.com, agent: a1, target: 'service:web', allow_from: *offices}}\n"
+        );
+    }
+    assert!(crate::yaml::is_config(&text));
+}
+
+#[test]
 fn the_booleans_of_jinja_count_only_where_a_key_takes_a_boolean() {
     let files = Files::new();
     let text = format!(
