@@ -421,12 +421,12 @@ fn read_proxy(
         }
         Some(ingress)
     });
-    if let Some((common, ingresses)) = common.as_ref().zip(ingresses.as_mut()) {
-        let served = proxy.serve_config.as_ref().and_then(Option::as_deref);
-        ingress_family::adapt(check, common.quic.listen, served, ingresses);
-    }
     let sites = RootSection::site().read(check, "")?;
     spec.sites = site_table::validate(check, sites, ingresses.as_deref(), clusters);
+    if let Some((common, ingresses)) = common.as_ref().zip(ingresses.as_mut()) {
+        let served = proxy.serve_config.as_ref().and_then(Option::as_deref);
+        ingress_family::adapt(check, common.quic.listen, served, &spec.sites, ingresses);
+    }
     if let Some((own, grants)) = own.zip(grants.as_deref()) {
         auth::warn_of_node_certificates(check, own, grants, dial_needs_grant);
         let sites = Vec::from_iter(spec.sites.iter().filter(|it| it.sso().is_some()));

@@ -46,16 +46,29 @@ pub fn prepare_process() {
     raise_file_limit(unix::FILES_PORTABLE_MAX);
 }
 
-/// Returns whether a socket on `[::]` accepts both IPv6 and IPv4. It does not if the kernel has no IPv6, or with
-/// `net.ipv6.bindv6only`. The answer stays the same for the life of the process.
+/// What a socket on `[::]` accepts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Ipv6Sockets {
+    /// IPv6 and IPv4.
+    DualStack,
+    /// Only IPv6, because of `net.ipv6.bindv6only`.
+    OnlyIpv6,
+    /// The kernel has no IPv6.
+    Unsupported,
+}
+
+/// Returns what a socket on `[::]` accepts. The answer stays the same for the life of the process.
 #[must_use]
-pub fn has_dual_stack() -> bool {
-    static HAS_DUAL_STACK: LazyLock<bool> = LazyLock::new(|| {
-        let socket = Socket::new(Domain::IPV6, Type::STREAM, None);
-        // On Windows, `net::bind` turns the option off.
-        socket.is_ok_and(|socket| cfg!(windows) || matches!(socket.only_v6(), Ok(false)))
+pub fn ipv6_sockets() -> Ipv6Sockets {
+    static FOUND: LazyLock<Ipv6Sockets> = LazyLock::new(|| {
+        match Socket::new(Domain::IPV6, Type::STREAM, None).and_then(|socket| socket.only_v6()) {
+            // On Windows, `net::bind` turns the option off.
+            Ok(true) if !cfg!(windows) => Ipv6Sockets::OnlyIpv6,
+            Ok(_) => Ipv6Sockets::DualStack,
+            Err(_) => Ipv6Sockets::Unsupported,
+        }
     });
-    *HAS_DUAL_STACK
+    *FOUND
 }
 
 /// Returns the name of this host.

@@ -8,9 +8,13 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::Path;
 
+use mesh_os::host::Ipv6Sockets;
+use mesh_proto::site::SiteTable;
+
 use super::clients::ClientNetworks;
-use super::ingress_spec::IngressSpec;
+use super::ingress_spec::{IngressProtocol, IngressSpec};
 use super::listeners::ListenRange;
+use super::site::Site;
 use crate::checker::Checker;
 use crate::sharing::FOLLOW_KEY;
 
@@ -25,12 +29,13 @@ pub(super) fn adapt(
     check: &Checker<'_>,
     quic: SocketAddr,
     served: Option<&Path>,
+    sites: &SiteTable<Site>,
     ingresses: &mut [IngressSpec],
 ) {
     if served.is_none() && !check.is_set(FOLLOW_KEY) {
         return;
     }
-    let Some((written, bound)) = replacement(quic.ip(), mesh_os::host::has_dual_stack()) else {
+    let Some((written, bound)) = replacement(quic.ip(), mesh_os::host::ipv6_sockets()) else {
         return;
     };
     // A port that the other family already has a listener for would be bound twice.
@@ -51,7 +56,7 @@ pub(super) fn adapt(
             && !range
                 .ports()
                 .any(|port| taken.contains(&(range.protocol, port)))
-            && (bound.is_ipv4() || admits_both_families(ingress))
+            && (bound.is_ipv4() || admits_both_families(ingress, sites))
         {
             ingress.socket_ip = Some(bound);
         }
@@ -59,20 +64,30 @@ pub(super) fn adapt(
 }
 
 /// Returns the address of shared ingresses that does not suit a proxy, and the one that it binds instead.
-fn replacement(quic: IpAddr, has_dual_stack: bool) -> Option<(IpAddr, IpAddr)> {
-    if has_dual_stack {
-        (quic == ANY_IPV6).then_some((ANY_IPV4, ANY_IPV6))
-    } else {
-        quic.is_ipv4().then_some((ANY_IPV6, ANY_IPV4))
+fn replacement(quic: IpAddr, sockets: Ipv6Sockets) -> Option<(IpAddr, IpAddr)> {
+    match sockets {
+        Ipv6Sockets::DualStack => (quic == ANY_IPV6).then_some((ANY_IPV4, ANY_IPV6)),
+        Ipv6Sockets::OnlyIpv6 => None,
+        Ipv6Sockets::Unsupported => Some((ANY_IPV6, ANY_IPV4)),
     }
 }
 
-/// A client falls back to IPv4 if the IPv6 port is closed, but not if `allow_from` refuses it there. And an ingress that
-/// `deny_from` closes for all of IPv4 must stay closed.
-fn admits_both_families(ingress: &IngressSpec) -> bool {
-    ClientNetworks::FAMILIES.into_iter().all(|family| {
-        ClientNetworks::may_leave_address(&[family], &[&ingress.allow_from], &[&ingress.deny_from])
-    })
+/// A client falls back to IPv4 if the IPv6 port is closed, but not if `allow_from` refuses it there. And an ingress or
+/// a site that `deny_from` closes for all of IPv4 must stay closed.
+fn admits_both_families(ingress: &IngressSpec, sites: &SiteTable<Site>) -> bool {
+    let [ipv4, _] = ClientNetworks::FAMILIES;
+    let has_closed_site = matches!(ingress.protocol, IngressProtocol::Sites { .. })
+        && sites
+            .iter()
+            .any(|site| !ClientNetworks::may_leave_address(&[ipv4], &[], &[&site.deny_from]));
+    !has_closed_site
+        && ClientNetworks::FAMILIES.into_iter().all(|family| {
+            ClientNetworks::may_leave_address(
+                &[family],
+                &[&ingress.allow_from],
+                &[&ingress.deny_from],
+            )
+        })
 }
 
 #[cfg(test)]
@@ -80,8 +95,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_host_without_dual_stack_keeps_ipv4() {
-        assert_eq!(replacement(ANY_IPV4, false), Some((ANY_IPV6, ANY_IPV4)));
-        assert_eq!(replacement(ANY_IPV6, false), None);
+    fn only_a_kernel_without_ipv6_falls_back_to_ipv4() {
+        let fallback = replacement(ANY_IPV4, Ipv6Sockets::Unsupported);
+        assert_eq!(fallback, Some((ANY_IPV6, ANY_IPV4)));
+        assert_eq!(replacement(ANY_IPV4, Ipv6Sockets::OnlyIpv6), None);
+        assert_eq!(replacement(ANY_IPV6, Ipv6Sockets::OnlyIpv6), None);
     }
 }

@@ -105,6 +105,7 @@ fn a_follower_names_the_keys_that_no_source_of_its_version_sends() {
 #[test]
 fn a_follower_with_ipv6_adds_it_to_shared_ingresses() {
     let ipv6 = "quic.listen = '[::]:7443'\nquic.advertise = ['p2.test:7443']\n";
+    let site = "[[site]]\nname = 'a.test'\nagent = 'a1'\ntarget = 'service:web'\n";
     let with_own = |listen| format!("{ipv6}{}", ingress("sites", listen, "open = true"));
     for (own, listen, keys, expected) in [
         (ipv6, "0.0.0.0:80", "", "[::]:80"),
@@ -114,6 +115,18 @@ fn a_follower_with_ipv6_adds_it_to_shared_ingresses() {
             ipv6,
             "0.0.0.0:80",
             "allow_from = '10.0.0.0/8'",
+            "0.0.0.0:80",
+        ),
+        (
+            ipv6,
+            "0.0.0.0:80",
+            &format!("{site}deny_from = '192.0.2.7'"),
+            "[::]:80",
+        ),
+        (
+            ipv6,
+            "0.0.0.0:80",
+            &format!("{site}deny_from = '0.0.0.0/0'"),
             "0.0.0.0:80",
         ),
         (ipv6, "127.0.0.1:80", "", "127.0.0.1:80"),
