@@ -107,7 +107,8 @@ fn credential_files(is_enrolment: bool) -> Option<String> {
     let issued = issued.ok()?;
     let texts = [authority.ca_pem(), &issued.cert_pem, &issued.key_pem];
     let [ca, cert, key] = texts.map(str::as_bytes);
-    let former = Credentials::from_pem(ca, cert, key).map(|credentials| credentials.former_pem());
+    let former =
+        Credentials::from_pem(ca, cert, key).map(|credentials| credentials.former_pem(i64::MAX));
     let keys = issued.key_pem + &former.unwrap_or_default();
     Some([issued.cert_pem.as_str(), &keys, authority.ca_pem()].join("\0"))
 }

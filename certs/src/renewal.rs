@@ -12,6 +12,7 @@ use rustls_pki_types::{CertificateSigningRequestDer, UnixTime};
 
 pub use self::signing::Applicant;
 use crate::credentials::{Pem, certify};
+use crate::validity::unix_secs;
 use crate::{AuthorityError, Credentials, Csr, KeyKind, chain, read_pem, replace_file};
 
 /// Precedes the signed bytes, so that the signature has no other use.
@@ -79,7 +80,7 @@ impl Renewal {
         let mut key_pem = self.csr.key_pem().to_owned();
         // An enrolment certificate is no identity to return to, and other machines share its key.
         if current.enrolment().is_none() {
-            key_pem += &current.former_pem();
+            key_pem += &current.former_pem(unix_secs(now));
         }
         let received = Pem::new(path, cert_pem.as_bytes())
             .certificates()

@@ -42,10 +42,10 @@ impl Credentials {
     #[must_use]
     pub fn at(&self, now: i64) -> Self {
         let latest_start = self.latest_not_before();
-        // An expiry revives no older certificate. A later one exists if the last renewal had a clock that was behind.
+        // An expiry revives no older certificate.
         let is_candidate = |index: usize, stored: &StoredCertificate| {
             (stored.not_before..=stored.renewable_until).contains(&now)
-                && (index == 0 || now < latest_start || stored.not_before > latest_start)
+                && (index == 0 || now < latest_start)
         };
         let mut candidates: Vec<_> = self
             .stored
@@ -87,9 +87,13 @@ impl Credentials {
         selected.map(StoredCertificate::to_pem).unwrap_or_default()
     }
 
-    /// Returns the blocks that follow the key of a renewal of these credentials.
-    pub(crate) fn former_pem(&self) -> String {
+    /// Returns the blocks that follow the key of a renewal of these credentials at `now`.
+    ///
+    /// Certificates from the future are left out. No problem would report them any more, and a denial with
+    /// `issued-before` does not cover them.
+    pub(crate) fn former_pem(&self, now: i64) -> String {
         let mut former: Vec<_> = self.stored.iter().collect();
+        former.retain(|stored| stored.not_before <= now);
         former.sort_by_key(|stored| Reverse(stored.not_before));
         // After a crash between the writes of separate files, the current certificate is also among the former ones.
         former.dedup_by(|one, other| one.chain == other.chain);

@@ -85,12 +85,13 @@ fn an_expiry_revives_no_older_certificate() {
 }
 
 #[test]
-fn a_renewal_with_a_clock_that_is_behind_loses_no_later_certificate() {
+fn a_renewal_at_the_true_time_drops_the_key_from_the_future() {
     let authority = long_authority();
-    let second = renew_at(&authority, &first(&authority).1, secs(80), 90).credentials;
-    let backdated = renew_at(&authority, &second, secs(30), 90).credentials;
-    assert_eq!(backdated.at(secs(100)).chain(), backdated.chain());
-    assert_eq!(backdated.at(secs(121)).chain(), second.chain());
+    let future = renew_at(&authority, &first(&authority).1, secs(80), 90).credentials;
+    let repaired = renew_at(&authority, &future.at(secs(30)), secs(30), 90);
+    assert_eq!(repaired.key_pem.matches("BEGIN MESH FORMER KEY").count(), 1);
+    let repaired = repaired.credentials;
+    assert_eq!(repaired.at(secs(121)).chain(), repaired.chain());
 }
 
 #[test]
@@ -105,7 +106,7 @@ fn a_former_certificate_needs_a_current_authority_and_the_same_identity() {
     assert_eq!(new.credentials.at(secs(1)).chain(), old.chain());
 
     let (_, other) = issue(&new_authority, "p2", KeyKind::Ed25519);
-    let keys = new.key_pem + &other.former_pem();
+    let keys = new.key_pem + &other.former_pem(i64::MAX);
     let rotated = read(new_authority.ca_pem(), &new.cert_pem, &keys);
     assert_eq!(rotated.at(secs(1)).chain(), new.credentials.chain());
 }

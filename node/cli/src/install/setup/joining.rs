@@ -7,6 +7,7 @@ use std::{fs, io};
 
 use certs::{Credentials, Kind};
 use clap::Args;
+use mesh_io::clock::WallClock;
 use mesh_io::message::shell_word;
 use mesh_proto::name::NodeName;
 use mesh_proto::target::IpProtocol;
@@ -134,14 +135,18 @@ pub(super) fn plan_with_identity(
     let (mut plan, path) = (Plan::default(), host.join_file(&given.identity().name));
     let is_usable = read(&path).is_ok_and(|existing| is_same_identity(&path, &existing, join));
     let other = installed_credentials(&path).filter(|it| is_usable && it.chain() != given.chain());
+    let now = WallClock::system().unix_time();
     let mut content = Content::Join;
     let remedy = match other {
         None => None,
-        // A correction with the first join file must not undo a renewal, or bring a revoked key back.
-        Some(other) if other.not_before() > given.not_before() => Some(format!(
-            "which is older, remove {} and repeat this command",
-            path.display()
-        )),
+        // A correction with the first join file must not undo a renewal, or bring a revoked key back. A
+        // certificate from a clock that was ahead is not the newer one.
+        Some(other) if (given.not_before() + 1..=now).contains(&other.not_before()) => {
+            Some(format!(
+                "which is older, remove {} and repeat this command",
+                path.display()
+            ))
+        }
         Some(_) if may_replace => {
             content = Content::NewKey;
             None
