@@ -41,27 +41,32 @@ impl Credentials {
     #[doc(hidden)]
     #[must_use]
     pub fn at(&self, now: i64) -> Self {
-        let latest_start = self.latest_not_before();
+        self.changed_at(now).unwrap_or_else(|| self.clone())
+    }
+
+    /// Like [`Self::at`], but returns `None` if the certificate stays the same. That usually allocates nothing.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn changed_at(&self, now: i64) -> Option<Self> {
+        let mut candidates = Vec::new();
         // An expiry revives no older certificate.
-        let is_candidate = |index: usize, stored: &StoredCertificate| {
-            (stored.not_before..=stored.renewable_until).contains(&now)
-                && (index == 0 || now < latest_start)
-        };
-        let mut candidates: Vec<_> = self
-            .stored
-            .iter()
-            .enumerate()
-            .filter(|(index, stored)| is_candidate(*index, stored))
-            .collect();
-        candidates.sort_by_key(|(index, stored)| {
+        if now < self.latest_not_before() {
+            let all = self.stored.iter().enumerate();
+            candidates.extend(
+                all.filter(|(_, stored)| {
+                    (stored.not_before..=stored.renewable_until).contains(&now)
+                }),
+            );
+        }
+        candidates.sort_by_key(|(_, stored)| {
             let is_in_grace = now > stored.not_after;
-            (is_in_grace, *index != 0, Reverse(stored.not_before))
+            (is_in_grace, Reverse(stored.not_before))
         });
         let indices = candidates.into_iter().map(|(index, _)| index);
         indices
             .chain([0])
+            .take_while(|index| *index != self.selected)
             .find_map(|index| self.select(index))
-            .unwrap_or_else(|| self.clone())
     }
 
     /// The last issued certificate, which is the one that the files show to other programs.
@@ -105,9 +110,6 @@ impl Credentials {
 
     /// Returns `None` if that certificate has another identity, or if the current authorities have not issued it.
     fn select(&self, index: usize) -> Option<Self> {
-        if index == self.selected {
-            return Some(self.clone());
-        }
         let (cert, key) = self.stored.get(index)?.to_pem();
         let cert = Pem::new(&self.cert_path, cert.as_bytes());
         let key = Pem::new(&self.cert_path, key.as_bytes());

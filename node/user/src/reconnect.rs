@@ -333,8 +333,7 @@ impl Reconnector {
     /// Returns to a former certificate while the last one is not valid yet, and to the last one once it is.
     fn follow_clock(&self) {
         let current = self.context.credentials.now();
-        let chosen = current.at(self.context.clock.unix_time());
-        if chosen.chain() != current.chain() {
+        if let Some(chosen) = current.changed_at(self.context.clock.unix_time()) {
             self.context.credentials.replace(chosen);
         }
     }

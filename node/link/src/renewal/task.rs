@@ -232,8 +232,7 @@ impl<N: RenewingNode> Renewer<N> {
     fn follow_clock(&self, now: i64) -> Result<(), String> {
         let mut replaced = self.history.lock();
         let current = self.node.credentials();
-        let chosen = current.at(now);
-        if chosen.chain() != current.chain() {
+        if let Some(chosen) = current.changed_at(now) {
             self.node.install(Arc::new(chosen.clone()))?;
             // A reload must not undo this.
             replaced.insert(&current, &chosen);
