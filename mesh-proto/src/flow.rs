@@ -1,7 +1,7 @@
 //! UDP flows. A flow is the packets of one client address and port: one dial and one stream.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::ops::RangeInclusive;
+use std::ops::{Bound, RangeInclusive};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -51,6 +51,10 @@ const RELIEF: Duration = Duration::from_secs(600);
 
 /// The number of flows from which new ones replace others during that time.
 const RELIEF_FLOWS: usize = 128;
+
+/// The fewest short flows of a full table that are replaced before they are quiet. A few new flows among established
+/// ones would only replace each other before any is established.
+const QUICK_FLOWS_MIN: usize = 128;
 
 /// The most flows that one search for a replaceable flow visits.
 const VISITS_MAX: usize = 16;
@@ -228,6 +232,8 @@ pub struct FlowTable<K, V> {
     flows: BTreeMap<K, (Time, V)>,
     /// The flows that may become replaceable, by the time of their next check.
     visits: BTreeSet<(Time, K)>,
+    /// The position of [`Self::take_answered`] in `visits`.
+    last_searched: Option<(Time, K)>,
     flows_max: usize,
     relieves_until: Time,
 }
@@ -239,6 +245,7 @@ impl<K: Ord + Copy, V> FlowTable<K, V> {
         Self {
             flows: BTreeMap::new(),
             visits: BTreeSet::new(),
+            last_searched: None,
             flows_max,
             relieves_until: Time::ZERO,
         }
@@ -294,31 +301,43 @@ impl<K: Ord + Copy, V> FlowTable<K, V> {
         };
         let is_nearly_full = self.flows.len() >= self.flows_max - self.flows_max / 8;
         let is_urgent = is_nearly_full || now < self.relieves_until;
-        // A few new flows among established ones would only replace each other before any is established.
-        let is_full = self.flows.len() >= self.flows_max && self.visits.len() >= flows_kept;
         for _ in 0..VISITS_MAX {
             if self.visits.len() < flows_kept && !is_nearly_full {
                 return None;
             }
-            let is_due = |(visit, _): &&(Time, K)| is_full || *visit <= now;
-            let (_, key) = *self.visits.first().filter(is_due)?;
+            let Some(&(_, key)) = self.visits.first().filter(|(visit, _)| *visit <= now) else {
+                break;
+            };
             self.visits.pop_first();
             let (visit, flow) = self.flows.get_mut(&key)?;
-            let activity = activity(flow);
-            let is_answered = matches!(activity.stage, Stage::Answered(_));
-            match activity.replaceable_at(is_urgent) {
-                Some(at) if at <= now || (is_full && is_answered) => return self.remove(&key),
+            match activity(flow).replaceable_at(is_urgent) {
+                Some(at) if at <= now => return self.remove(&key),
                 Some(at) => {
-                    // The end of its dial can make it replaceable earlier. In a full table, it goes to the end of the
-                    // queue, so that it does not hide the answered flows behind it.
-                    let latest = now + REPLACEABLE_AFTER;
-                    *visit = if is_full { latest } else { at.min(latest) };
+                    // The end of its dial can make it replaceable earlier.
+                    *visit = at.min(now + REPLACEABLE_AFTER);
                     self.visits.insert((*visit, key));
                 }
                 None => {}
             }
         }
-        None
+
+        if self.flows.len() < self.flows_max || self.visits.len() < QUICK_FLOWS_MIN {
+            return None;
+        }
+        self.take_answered(activity)
+    }
+
+    /// Removes a short exchange that has had its answer, although it is not quiet yet. The search continues where the
+    /// last one has ended, so that flows that never get an answer do not hide those behind them.
+    fn take_answered(&mut self, activity: impl Fn(&V) -> FlowActivity) -> Option<V> {
+        let start = self.last_searched.map_or(Bound::Unbounded, Bound::Excluded);
+        let later = self.visits.range((start, Bound::Unbounded));
+        let (_, key) = *later.chain(&self.visits).take(VISITS_MAX).find(|visit| {
+            self.last_searched = Some(**visit);
+            let flow = self.flows.get(&visit.1);
+            flow.is_some_and(|(_, flow)| matches!(activity(flow).stage, Stage::Answered(_)))
+        })?;
+        self.remove(&key)
     }
 }
 
