@@ -28,10 +28,10 @@ fn known<F: Frame>() -> BTreeSet<u16> {
 #[test]
 fn every_frame_is_pinned() {
     assert_eq!(known::<Open>(), [1, 2, 3, 4, 5, 6].into());
-    assert_eq!(known::<Opening>(), [1, 2, 3, 4, 5, 6, 7, 8].into());
+    assert_eq!(known::<Opening>(), [1, 2, 3, 4, 5, 6, 7, 8, 11].into());
     assert_eq!(
         known::<PeerOpening>(),
-        [1, 2, 3, 4, 5, 6, 7, 8, 9, 10].into()
+        [1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11].into()
     );
     assert_eq!(known::<AcmeReport>(), [0x0801].into());
     assert_eq!(known::<Answer>(), [0x0101, 0x0102].into());
