@@ -164,12 +164,24 @@ pub fn field(headers: &mut HeaderMap, name: HeaderName, map: &dyn Fn(&str) -> Op
         && let Entry::Occupied(mut entry) = headers.entry(name)
     {
         for value in entry.iter_mut() {
-            let mapped = std::str::from_utf8(value.as_bytes()).ok().and_then(map);
-            if let Some(mapped) = mapped.and_then(|mapped| mapped.into_bytes().try_into().ok()) {
+            let mapped = match std::str::from_utf8(value.as_bytes()) {
+                Ok(text) => map(text).map(String::into_bytes),
+                Err(_) => map_as_latin1(value.as_bytes(), map),
+            };
+            if let Some(mapped) = mapped.and_then(|mapped| mapped.try_into().ok()) {
                 *value = mapped;
             }
         }
     }
+}
+
+/// Lets `map` see each byte as one character, so that the bytes that it leaves alone stay the same in any encoding.
+fn map_as_latin1(value: &[u8], map: &dyn Fn(&str) -> Option<String>) -> Option<Vec<u8>> {
+    let text: String = value.iter().copied().map(char::from).collect();
+    map(&text)?
+        .chars()
+        .map(|character| u8::try_from(character).ok())
+        .collect()
 }
 
 /// Splits `host:port`. An IPv6 address keeps its brackets.
@@ -227,6 +239,14 @@ mod tests {
             refresh(&mut headers, &|url| Some(format!("<{url}>")));
             assert_eq!(headers[REFRESH], expected);
         }
+    }
+
+    #[test]
+    fn a_rewritten_value_keeps_bytes_that_are_not_utf8() {
+        let mut headers = HeaderMap::new();
+        headers.insert(REFERER, HeaderValue::from_bytes(b"/caf\xe9").unwrap());
+        field(&mut headers, REFERER, &|url| Some(format!("/app{url}")));
+        assert_eq!(headers[REFERER].as_bytes(), b"/app/caf\xe9");
     }
 
     #[test]
