@@ -124,6 +124,7 @@ impl ProxyReporter {
             .filter(|connection| !connection.is_replaced());
         let agents: BTreeSet<_> = in_use.map(|connection| &connection.agent).collect();
         let members = self.membership.members();
+        let active_peers = || members.iter().filter(|known| is_active(known.state));
         let (phase, phase_age) = self.lifecycle.phase_with_age();
         let missing = self.missing_agents();
         let (ingresses, tunnels) = (self.ingress_addrs.now(), self.tunnels.as_deref());
@@ -152,11 +153,11 @@ impl ProxyReporter {
                 sessions: connections.len(),
                 agents_expected: self.directory.absent.expected().len(),
                 agents_missing: missing.len(),
-                peers_connected: self.links.all().len(),
-                peers_known: members
-                    .iter()
-                    .filter(|known| is_active(known.state))
+                // The connection to a dead peer stays open until its idle timeout.
+                peers_connected: active_peers()
+                    .filter(|peer| !self.links.of(&peer.profile.name).is_empty())
                     .count(),
+                peers_known: active_peers().count(),
                 streams: self.env.metrics.traffic.open_streams(),
                 ingresses: ingresses.iter().map(ToString::to_string).collect(),
                 store: tunnels.map(Resources::store_report),

@@ -101,6 +101,13 @@ fn dead_proxy_is_detected_and_returns() -> Result {
                     .all(|proxy| state(w, *proxy, proxies[0]) == "down")
             })
             .await?;
+        // The connection to it is still open.
+        let status = world.proxy(proxies[1])?.reports().status();
+        let counts = status
+            .proxy
+            .map(|proxy| (proxy.peers_connected, proxy.peers_known));
+        ensure!(counts == Some((1, 1)), "{counts:?}");
+
         world.restart(proxies[0]).await?;
         world
             .within(10 * SECOND, "the proxy is connected again", |w| {
