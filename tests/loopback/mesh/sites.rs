@@ -243,12 +243,12 @@ async fn a_service_of_the_other_protocol_is_named_with_its_remedy() -> Result {
         (
             format!("tcp:{tcp}"),
             "over UDP, but the port is for TCP",
-            "[[ingress]] kind = \"udp\"",
+            "kind = \"udp\" in the [[ingress]]",
         ),
         (
             format!("udp:{udp}"),
             "over TCP, but the port is for UDP",
-            "[[service]] protocol = \"udp\"",
+            "protocol = \"udp\" in the agent's [[service]]",
         ),
         (
             "vpn.test".to_owned(),

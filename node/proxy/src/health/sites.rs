@@ -334,13 +334,13 @@ fn mistake_of_port(agent: &NodeName, protocol: IpProtocol) -> SiteMistake {
     let (what, remedy) = match protocol {
         IpProtocol::Tcp => (
             "over UDP, but the port is for TCP",
-            "to reach a UDP service, give the [[ingress]] kind = \"udp\" and write `udp:` before its target, \
+            "to reach a UDP service, set kind = \"udp\" in the [[ingress]], and write `udp:` before its target, \
              or else correct the `protocol` of the agent's [[service]]",
         ),
         IpProtocol::Udp => (
             "over TCP, but the port is for UDP",
-            "to serve a UDP port, give the agent's [[service]] protocol = \"udp\", \
-             or else give the [[ingress]] kind = \"tcp\" and a target without `udp:`",
+            "to serve a UDP port, set protocol = \"udp\" in the agent's [[service]], \
+             or else set kind = \"tcp\" in the [[ingress]], and remove `udp:` from its target",
         ),
     };
     SiteMistake {
