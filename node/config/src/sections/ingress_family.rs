@@ -75,11 +75,13 @@ fn replacement(quic: IpAddr, sockets: Ipv6Sockets) -> Option<(IpAddr, IpAddr)> {
 /// A client falls back to IPv4 if the IPv6 port is closed, but not if `allow_from` refuses it there. And an ingress or
 /// a site that `deny_from` closes for all of IPv4 must stay closed.
 fn admits_both_families(ingress: &IngressSpec, sites: &SiteTable<Site>) -> bool {
-    let [ipv4, _] = ClientNetworks::FAMILIES;
-    let has_closed_site = matches!(ingress.protocol, IngressProtocol::Sites { .. })
-        && sites
-            .iter()
-            .any(|site| !ClientNetworks::may_leave_address(&[ipv4], &[], &[&site.deny_from]));
+    let would_open = |site: &Site| {
+        let [has_ipv4, has_ipv6] = ClientNetworks::FAMILIES
+            .map(|family| ClientNetworks::may_leave_address(&[family], &[], &[&site.deny_from]));
+        has_ipv6 && !has_ipv4
+    };
+    let has_closed_site =
+        matches!(ingress.protocol, IngressProtocol::Sites { .. }) && sites.iter().any(would_open);
     !has_closed_site
         && ClientNetworks::FAMILIES.into_iter().all(|family| {
             ClientNetworks::may_leave_address(
