@@ -1,6 +1,6 @@
 //! The IP families of shared ingresses.
 //!
-//! One file says `0.0.0.0` or `[::]` for all proxies, but each has its own `quic.listen` and its own kernel. Each therefore
+//! One file sets `0.0.0.0` or `[::]` for all proxies, but each has its own `quic.listen` and its own kernel. Each therefore
 //! chooses the address of the sockets. The source does so too, because a follower can become the source. The ingress keeps
 //! its `listen` as its name, to which the shared grants and sites refer.
 
