@@ -43,6 +43,7 @@ pages! {
     clusters: "docs/guides/clusters.md",
     high_availability: "docs/guides/high-availability.md",
     intercepts: "docs/guides/intercepts.md",
+    own_pki: "docs/guides/own-pki.md",
     sessions: "docs/guides/sessions.md",
     ssh_and_ports: "docs/guides/ssh-and-ports.md",
     sso: "docs/guides/sso.md",
