@@ -55,6 +55,7 @@ proxy:
     nodePort: 0
     annotations: {}
     # An empty key means Cluster, with which proxies see the addresses of nodes instead of those of clients.
+    # Auto is Local at an address that publishes an ingress, and Cluster at any other. MetalLB in layer 2 mode needs it.
     externalTrafficPolicy: Local
     externalIPs: []
     loadBalancerIP: ""

@@ -24,7 +24,8 @@ metadata:
   annotations: { argocd.argoproj.io/sync-options: ServerSideApply=true }
 spec:
   type: LoadBalancer
-  # Proxies see the agents' own addresses, and packets take no second hop. docs/guides/kubernetes.md compares `Cluster`.
+  # Proxies see the agents' own addresses, and packets take no second hop. Behind MetalLB in layer 2 mode, agents then
+  # reach only one node's proxies: see "Traffic policy" in docs/reference/kubernetes.md.
   externalTrafficPolicy: Local
   selector: { app.kubernetes.io/name: mesh, app.kubernetes.io/component: proxy }
   ports:

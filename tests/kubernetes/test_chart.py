@@ -388,6 +388,27 @@ class Chart(unittest.TestCase):
                         self.assertEqual(service["metadata"]["annotations"][key], value)
                     self.assertEqual("203.0.113.10" in json.dumps(service), name != "EKS")
 
+    def test_metallb_spreads_agents_but_keeps_the_addresses_of_visitors(self):
+        site = {"service": {"extraPorts": [{"name": "sites", "port": 80}]}}
+        dns = {"service": {"extraPorts": [{"name": "dns", "port": 53, "protocol": "UDP"}]}}
+        own_address = {"udpService": {"loadBalancerIP": "203.0.113.11"}}
+        for proxy, expected in (
+            ({}, ["Cluster", "Cluster"]),
+            ({"config": SITES}, ["Cluster", "Cluster"]),
+            (site, ["Local", "Local"]),
+            (dns, ["Local", "Local"]),
+            ({"kubectlIngress": True, "dialers": []}, ["Local", "Local"]),
+            ({"config": SITES.replace("8080", "7443")}, ["Local", "Local"]),
+            (site | {"udpService": {"loadBalancerIP": "203.0.113.10"}}, ["Local", "Local"]),
+            (site | {"udpService": {"enabled": False}}, ["Local"]),
+            (site | own_address, ["Local", "Cluster"]),
+            (dns | own_address, ["Cluster", "Local"]),
+        ):
+            with self.subTest(proxy):
+                chart = objects(f"{TEMPLATE} -f deploy/helm/examples/metallb.yaml -f -", {"proxy": proxy})
+                services = [chart[key] for key in sorted(chart) if key.startswith("Service/mesh/agents")]
+                self.assertEqual([service["spec"]["externalTrafficPolicy"] for service in services], expected)
+
     def test_every_key_may_be_empty(self):
         """It then has the result of its default, or of the value that means none."""
         nothing = {"requests": None, "limits": None}

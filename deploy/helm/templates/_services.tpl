@@ -36,7 +36,33 @@ The ports omit their defaults, because a rollback to a chart that omits one woul
   {{- end }}
   {{- $own := get $services $name }}{{ $_ := set $own "ports" (append ($own.ports | default list) .) }}
 {{- end }}
+
+{{- /* Services that may share an address get the same policy, because MetalLB requires that. */}}
+{{- if eq (print $service.externalTrafficPolicy) "Auto" }}
+  {{- $hasTwoAddresses := and $service.loadBalancerIP $udp.loadBalancerIP (ne $service.loadBalancerIP $udp.loadBalancerIP) }}
+  {{- $withIngress := include "mesh.services.withIngress" (list . $services) | fromYamlArray }}
+  {{- range $name, $own := $services }}
+    {{- $isLocal := or (has $name $withIngress) (and $withIngress (not $hasTwoAddresses)) }}
+    {{- $_ := set $own "externalTrafficPolicy" (ternary "Local" "Cluster" (not (empty $isLocal))) }}
+  {{- end }}
+{{- end }}
 {{- toYaml $services }}
+{{- end }}
+
+{{/* The names of the Services that publish an ingress, as YAML. Takes a list of the root context and the Services. */}}
+{{- define "mesh.services.withIngress" }}
+{{- $proxy := (first .).Values.proxy }}
+{{- /* An ingress can share the TCP port of nodes. */}}
+{{- $config := print $proxy.config $proxy.extraEnv | lower }}
+{{- $isPortShared := and (contains "ingress" $config) (contains ":7443" $config) }}
+{{- $portsOfNodes := ternary (list "quic") (list "quic" "websocket") $isPortShared }}
+{{- $names := list }}
+{{- range $name, $service := last . }}
+  {{- range $service.ports }}
+    {{- if not (has .name $portsOfNodes) }}{{ $names = append $names $name }}{{ end }}
+  {{- end }}
+{{- end }}
+{{- toYaml $names }}
 {{- end }}
 
 {{/*
