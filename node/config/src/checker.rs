@@ -246,15 +246,10 @@ impl<'a> Checker<'a> {
         }
     }
 
-    /// Like [`Self::warn_if_expiring`], but only in the last quarter of the lifetime of the node's certificate.
-    pub(super) fn warn_if_own_expiring(
-        &mut self,
-        key: &str,
-        own: &certs::Credentials,
-        remedy: &str,
-    ) {
-        if expiry::Lifetime::of(own).warning(self.now).is_some() {
-            self.warn_if_expiring(key, own.not_after(), remedy);
+    /// Like [`Self::warn_if_expiring`], for a certificate that may be short-lived.
+    pub(super) fn warn_if_overdue(&mut self, key: &str, lifetime: expiry::Lifetime, remedy: &str) {
+        if self.now > lifetime.warning_start() {
+            self.warn_if_expiring(key, lifetime.not_after, remedy);
         }
     }
 

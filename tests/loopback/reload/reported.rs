@@ -140,6 +140,29 @@ async fn rejected_config_is_reported_until_it_is_corrected() -> Result {
     p1.stop()
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_ingress_certificate_of_one_day_is_no_problem() -> Result {
+    let pki = Pki::new("test.example.com")?;
+    let validity = certs::Validity::days(1)?;
+    let request = certs::Request::new(Kind::Proxy, "web".parse()?, validity);
+    let dir = tempfile::tempdir()?;
+    pki.authority().issue(&request)?.save(dir.path())?;
+    let (listen, listener) = (free_port()?, free_port()?);
+    let sections = format!(
+        "{}{}[[ingress]]\nkind = 'http'\nlisten = '{listen}'\ntls = {{ cert = '{dir}/web.pem', key = '{dir}/web.key' }}\n",
+        proxy(free_port()?, free_port()?),
+        admin(listener),
+        dir = dir.path().display(),
+    );
+    let p1 = Reloading::start(&pki, Kind::Proxy, "p1", &sections, &[])?;
+    let start =
+        format!("mesh_cert_not_before_timestamp_seconds{{certificate=\"ingress:{listen}\"}}");
+    p1.wait_for_metric(&start, validity.not_before() as f64)
+        .await?;
+    wait_for_problem(listener, None).await?;
+    p1.stop()
+}
+
 /// A proxy knows when its agents' certificates expire, even if an agent replaces its certificate without reconnecting.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn expiring_certificates_are_reported() -> Result {

@@ -23,11 +23,26 @@ impl Lifetime {
         }
     }
 
-    /// Like `warning`, but only in the last quarter of the lifetime, because the renewal is due shortly before.
+    /// The time after which the certificate counts as expiring. `mesh:cert_expiry:due` in `alerts.yml` has the same rule.
+    ///
+    /// A signer renews a certificate before the last quarter of its life. One whose whole life is shorter than
+    /// [`WARNING_DAYS`] may come from a tool such as Vault Agent, which waits for up to 95% of it.
+    pub fn warning_start(self) -> i64 {
+        let longest = WARNING_DAYS * DAY_SECS;
+        let life = self
+            .not_before
+            .map(|start| self.not_after.saturating_sub(start).max(0));
+        let notice = match life {
+            Some(life) if life < longest => life / 24,
+            Some(life) => longest.min(life / 4),
+            None => longest,
+        };
+        self.not_after.saturating_sub(notice)
+    }
+
+    /// Returns when the certificate has expired or will expire; `None` until [`Self::warning_start`].
     pub fn warning(self, now: i64) -> Option<String> {
-        let left = self.not_after.saturating_sub(now);
-        let quarter = |start| (self.not_after.saturating_sub(start) / 4).max(0);
-        if self.not_before.is_some_and(|start| left >= quarter(start)) {
+        if now <= self.warning_start() {
             return None;
         }
         warning(self.not_after, now)
@@ -47,14 +62,11 @@ pub(crate) fn warning(not_after: i64, now: i64) -> Option<String> {
     }
 }
 
-/// Like [`Lifetime::warning`], for a known start.
-pub fn own_warning(not_before: i64, not_after: i64, now: i64) -> Option<String> {
-    let not_before = Some(not_before);
-    Lifetime {
-        not_before,
-        not_after,
-    }
-    .warning(now)
+/// Whether a failed renewal deserves a warning: in the last quarter of the lifetime, and the last [`WARNING_DAYS`].
+pub fn is_renewal_overdue(credentials: &Credentials, now: i64) -> bool {
+    let end = credentials.not_after();
+    let quarter = end.saturating_sub(credentials.not_before()) / 4;
+    end.saturating_sub(now) < quarter.min(WARNING_DAYS * DAY_SECS)
 }
 
 /// Describes the last issued certificate if it is not valid yet, and the former one that `credentials` use instead.
@@ -80,9 +92,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn warnings_start_in_the_last_quarter_and_the_last_two_weeks() {
+    fn warnings_start_after_a_timely_renewal_and_in_the_last_two_weeks() {
         let not_after = 1_800_000_000;
-        for (days, hours_left) in [(Some(1), 6), (Some(30), 180), (Some(90), 336), (None, 336)] {
+        for (days, hours_left) in [
+            (Some(1), 1),
+            (Some(7), 7),
+            (Some(14), 84),
+            (Some(30), 180),
+            (Some(90), 336),
+            (None, 336),
+        ] {
             let lifetime = Lifetime {
                 not_before: days.map(|days| not_after - days * DAY_SECS),
                 not_after,

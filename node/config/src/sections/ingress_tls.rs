@@ -12,6 +12,7 @@ use super::acme::{
     AccountBinding, AcmeSettings, decode_key, parse_contact, parse_directory, parse_kid,
 };
 use super::sso::{SecretFile, secret_file};
+use crate::api::expiry::Lifetime;
 use crate::checker::Checker;
 use crate::declare::section;
 use crate::key::full_key;
@@ -35,6 +36,8 @@ pub struct IngressTls {
 #[derive(Debug)]
 pub struct IngressCertificate {
     pub tls: IngressTls,
+    /// Its start is unknown if a program has supplied the certificate.
+    pub lifetime: Lifetime,
     certified: OnceLock<Result<Arc<CertifiedKey>, rustls::Error>>,
     names: OnceLock<Vec<String>>,
 }
@@ -42,6 +45,10 @@ pub struct IngressCertificate {
 impl IngressCertificate {
     pub(crate) fn new(tls: IngressTls) -> Arc<Self> {
         Arc::new(Self {
+            lifetime: Lifetime {
+                not_before: None,
+                not_after: tls.not_after,
+            },
             tls,
             certified: OnceLock::new(),
             names: OnceLock::new(),
@@ -243,7 +250,11 @@ fn load_files(
     }
     // `parse_certificates` has checked that the leaf exists and can be inspected.
     let leaf = Inspection::from_der(chain.first()?).ok()?;
-    check.warn_if_expiring(&at_cert, leaf.not_after, "renew it");
+    let lifetime = Lifetime {
+        not_before: Some(leaf.not_before),
+        not_after: leaf.not_after,
+    };
+    check.warn_if_overdue(&at_cert, lifetime, "renew it");
     Some(Arc::new(IngressCertificate {
         tls: IngressTls {
             chain,
@@ -252,6 +263,7 @@ fn load_files(
         },
         certified: Ok(Arc::new(certified)).into(),
         names: dns_names(&leaf).into(),
+        lifetime,
     }))
 }
 

@@ -12,6 +12,7 @@ use mesh_proto::name::NodeName;
 use rustls::pki_types::UnixTime;
 
 use super::renewal::{self, CredentialFiles};
+use crate::api::expiry::Lifetime;
 use crate::checker::Checker;
 use crate::declare::section;
 use crate::input::{HUNG, HUNG_REMEDY};
@@ -215,7 +216,7 @@ impl LoadedCredentials {
         } else {
             "issue a new one (`mesh certs issue`)"
         };
-        check.warn_if_own_expiring(self.cert_key, &self.credentials, remedy);
+        check.warn_if_overdue(self.cert_key, Lifetime::of(&self.credentials), remedy);
         let remedy = "create a new authority (`mesh certs init`), and issue all certificates again";
         check.warn_if_expiring(self.ca_key, self.credentials.authority_not_after(), remedy);
         Some(Arc::new(self.credentials))

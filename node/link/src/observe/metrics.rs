@@ -190,8 +190,7 @@ impl NodeMetrics {
     /// Updates the expiry of the node's certificates.
     #[doc(hidden)]
     pub fn set_credentials(&self, credentials: &Credentials) {
-        self.set_cert_not_before("node", credentials.not_before());
-        self.set_cert_expiry("node", credentials.not_after());
+        self.set_cert_lifetime("node", Lifetime::of(credentials));
         self.set_cert_expiry("authority", credentials.authority_not_after());
     }
 
@@ -202,11 +201,16 @@ impl NodeMetrics {
         expiry.set(not_after);
     }
 
-    /// Sets the start of a certificate's validity, in Unix seconds: see [`Lifetime::not_before`].
+    /// Like [`Self::set_cert_expiry`], for a certificate that may be short-lived.
     #[doc(hidden)]
-    pub fn set_cert_not_before(&self, certificate: &str, not_before: i64) {
-        let start = self.cert_not_before.with_label_values(&[certificate]);
-        start.set(not_before);
+    pub fn set_cert_lifetime(&self, certificate: &str, lifetime: Lifetime) {
+        let labels = [certificate];
+        match lifetime.not_before {
+            Some(start) => self.cert_not_before.with_label_values(&labels).set(start),
+            // Fails if there was no such series.
+            None => drop(self.cert_not_before.remove_label_values(&labels)),
+        }
+        self.set_cert_expiry(certificate, lifetime.not_after);
     }
 
     /// Sets the time of the next attempt to renew the node's certificate, in Unix seconds.

@@ -325,11 +325,8 @@ impl<N: RenewingNode> Renewer<N> {
         }
         state.schedule.handle_failure(now);
         self.count(error.result());
-        let (start, end) = (
-            state.credentials.not_before(),
-            state.credentials.not_after(),
-        );
-        let is_urgent = expiry::own_warning(start, end, now).is_some();
+        let end = state.credentials.not_after();
+        let is_urgent = expiry::is_renewal_overdue(&state.credentials, now);
         if (is_urgent || !error.is_expected()) && state.warnings.should_report(error.result()) {
             tracing::warn!(
                 target: LOG_TARGET,

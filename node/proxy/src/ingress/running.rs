@@ -212,14 +212,16 @@ impl Ingresses {
             let certificates = &ingress.settings().config.certificates;
             let earliest = certificates
                 .iter()
-                .map(|it| &it.tls)
-                .min_by_key(|tls| tls.not_after);
-            let earliest = earliest.filter(|tls| {
-                let is_new = reported.insert(tls.chain.first().map(|leaf| leaf.to_vec()));
+                .min_by_key(|certificate| certificate.lifetime.warning_start());
+            let earliest = earliest.filter(|certificate| {
+                let is_new =
+                    reported.insert(certificate.tls.chain.first().map(|leaf| leaf.to_vec()));
                 is_new || self.running.len() < REPEATED_EXPIRIES_MAX
             });
             match earliest {
-                Some(tls) => env.node_metrics.set_cert_expiry(&name, tls.not_after),
+                Some(certificate) => env
+                    .node_metrics
+                    .set_cert_lifetime(&name, certificate.lifetime),
                 None => env.node_metrics.forget_certificate(&name),
             }
             self.running.push(ingress);

@@ -180,9 +180,7 @@ impl LoginRenewer {
             return;
         };
         // Many clusters have no signer, so an earlier warning would be noise.
-        if expiry::own_warning(current.not_before(), current.not_after(), now).is_some()
-            && self.warnings.should_report(())
-        {
+        if expiry::is_renewal_overdue(current, now) && self.warnings.should_report(()) {
             let warning = format!(
                 "warning: the login to {} expires at {}, and was not renewed: {error:#}; if this continues, {NEW_FILE}\n",
                 self.login.cluster,

@@ -81,15 +81,15 @@ metrics! {
     )
     .labels(&[Label::closed("result", || vec!["ok", "unreachable", "refused", "invalid", "not_saved"])]);
 
-    /// When the node's certificate became valid.
+    /// When the certificate of the node, of an ingress or from ACME became valid.
     CERT_NOT_BEFORE: IntGaugeVec = Declaration::new(
         "mesh_cert_not_before_timestamp_seconds",
         "Unix time at which the validity of a certificate of this node starts.",
     )
     .labels(&[Label::open("certificate")]);
 
-    /// When [each certificate](../ALERTS.md#meshcertificateexpiressoon) expires. An ingress reports the earliest of its
-    /// certificates. Names on demand have no series.
+    /// When [each certificate](../ALERTS.md#meshcertificateexpiressoon) expires. An ingress reports the certificate
+    /// whose warning begins first. Names on demand have no series.
     CERT_EXPIRY: IntGaugeVec = Declaration::new(
         "mesh_cert_expiry_timestamp_seconds",
         "Unix time at which a certificate of this node, or the authority of a cluster that it trusts, expires.",

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use certs::format_utc;
 use mesh_config::api::admin_api::{KnownKind, Problem};
+use mesh_config::api::expiry::Lifetime;
 
 use super::OrderManager;
 use crate::acme::schedule::Demand;
@@ -24,8 +25,11 @@ impl OrderManager {
             certificates.insert(name.clone(), certificate.certified.clone());
             // Agents choose the other names, and must not create series.
             if known.demand == Demand::Configured {
-                metrics.set_cert_not_before(&label(name), certificate.not_before);
-                metrics.set_cert_expiry(&label(name), certificate.not_after);
+                let lifetime = Lifetime {
+                    not_before: Some(certificate.not_before),
+                    not_after: certificate.not_after,
+                };
+                metrics.set_cert_lifetime(&label(name), lifetime);
             }
         }
         acme.challenges.edit(|challenges| {
