@@ -21,4 +21,5 @@ spec:
   selector:
     matchLabels: { app.kubernetes.io/name: mesh }
   endpoints:
-    - { port: metrics, path: /metrics, interval: 15s }
+    # Otherwise the operator's label `service`, which names the Kubernetes Service, would replace ours.
+    - { port: metrics, path: /metrics, interval: 15s, honorLabels: true }

@@ -16,7 +16,8 @@ spec:
     matchNames: {{ list .Release.Namespace .Values.signer.namespace | uniq | toJson }}
   {{- end }}
   endpoints:
-    - { port: metrics, path: /metrics, interval: {{ quote .Values.serviceMonitor.interval }} }
+    # Otherwise the operator's label `service`, which names the Kubernetes Service, would replace ours.
+    - { port: metrics, path: /metrics, interval: {{ quote .Values.serviceMonitor.interval }}, honorLabels: true }
 {{- range $component := list "agent" "signer" }}
 {{- $own := get $.Values $component }}
 {{- if $own.enabled }}

@@ -221,6 +221,11 @@ fn check_manifests(dir: &Path) -> Result {
         let job = monitor["spec"]["jobLabel"].as_str().context("no job")?;
         let jobs = scraped.map(|service| service["metadata"]["labels"][job].as_str());
         ensure!(jobs.eq([Some("mesh"); 2]), "{monitor}");
+        // The operator gives each target a label `service`, and the alerts need that of the metrics.
+        ensure!(
+            monitor["spec"]["endpoints"][0]["honorLabels"] == true,
+            "{monitor}"
+        );
     }
     Ok(())
 }
