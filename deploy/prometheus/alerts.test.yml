@@ -340,6 +340,18 @@ tests:
           - labels: 'ALERTS{alertname="MeshDialErrors", alertstate="firing", instance="bad", severity="critical"}'
             value: 1
 
+  - name: one target that is scraped every 15 seconds never answers
+    interval: 1m
+    input_series:
+      - { series: 'mesh_dials_total{instance="bad", path="local", result="ok"}', values: 0+10x20 }
+      - { series: 'mesh_dials_total{instance="bad", path="local", result="timeout"}', values: 0+4x20 }
+    promql_expr_test:
+      - expr: ALERTS
+        eval_time: 20m
+        exp_samples:
+          - labels: 'ALERTS{alertname="MeshDialTimeouts", alertstate="firing", instance="bad", severity="warning"}'
+            value: 1
+
   # At `bad` 40 of 50 streams wait all the time, and carry 1 kB a second each. `fast` waits as long,
   # because it saturates the link; `good` has 40 such streams of 1,000.
   - name: streams are blocked
@@ -570,12 +582,15 @@ tests:
           - labels: 'ALERTS{alertname="MeshCertificateExpires", alertstate="firing", instance="bad", certificate="ingress:10.0.0.1:8443", severity="critical"}'
             value: 1
 
-  # Certificates of one day and of 30 days, with a quarter left after 2 h and 4 h, and one of 90 days with 20 left.
+  # A certificate of one day that ends after 8 h, also from ACME; one of 30 days with a quarter left after 4 h; and one of
+  # 90 days with 20 left.
   - name: short-lived certificates expire
     interval: 1h
     input_series:
       - { series: 'mesh_cert_not_before_timestamp_seconds{instance="day", certificate="node"}', values: -57600x30 }
       - { series: 'mesh_cert_expiry_timestamp_seconds{instance="day", certificate="node"}', values: 28800x30 }
+      - { series: 'mesh_cert_not_before_timestamp_seconds{instance="day", certificate="acme:shop"}', values: -57600x30 }
+      - { series: 'mesh_cert_expiry_timestamp_seconds{instance="day", certificate="acme:shop"}', values: 28800x30 }
       - { series: 'mesh_cert_not_before_timestamp_seconds{instance="month", certificate="node"}', values: -1929600x30 }
       - { series: 'mesh_cert_expiry_timestamp_seconds{instance="month", certificate="node"}', values: 662400x30 }
       - { series: 'mesh_cert_not_before_timestamp_seconds{instance="good", certificate="node"}', values: -6048000x30 }
@@ -587,14 +602,30 @@ tests:
       - expr: ALERTS
         eval_time: 3h
         exp_samples:
-          - labels: 'ALERTS{alertname="MeshCertificateExpires", alertstate="firing", instance="day", certificate="node", severity="critical"}'
+          - labels: 'ALERTS{alertname="MeshCertificateExpires", alertstate="firing", instance="day", certificate="acme:shop", severity="critical"}'
             value: 1
       - expr: ALERTS
         eval_time: 5h
         exp_samples:
-          - labels: 'ALERTS{alertname="MeshCertificateExpires", alertstate="firing", instance="day", certificate="node", severity="critical"}'
+          - labels: 'ALERTS{alertname="MeshCertificateExpires", alertstate="firing", instance="day", certificate="acme:shop", severity="critical"}'
             value: 1
           - labels: 'ALERTS{alertname="MeshCertificateExpiresSoon", alertstate="firing", instance="month", certificate="node", severity="warning"}'
+            value: 1
+
+  # Two certificates of one day end after 90 minutes. One is renewed at 95% of its life.
+  - name: a certificate of one day pages only in its last hour
+    interval: 1m
+    input_series:
+      - { series: 'mesh_cert_not_before_timestamp_seconds{instance="good", certificate="node"}', values: -81000x17 1080x20 }
+      - { series: 'mesh_cert_expiry_timestamp_seconds{instance="good", certificate="node"}', values: 5400x17 87480x20 }
+      - { series: 'mesh_cert_not_before_timestamp_seconds{instance="bad", certificate="node"}', values: -81000x40 }
+      - { series: 'mesh_cert_expiry_timestamp_seconds{instance="bad", certificate="node"}', values: 5400x40 }
+    promql_expr_test:
+      - { expr: 'max_over_time(ALERTS[1h])', eval_time: 29m, exp_samples: [] }
+      - expr: ALERTS
+        eval_time: 33m
+        exp_samples:
+          - labels: 'ALERTS{alertname="MeshCertificateExpires", alertstate="firing", instance="bad", certificate="node", severity="critical"}'
             value: 1
 
   - name: a certificate is refused repeatedly, and port scans are ignored
@@ -1224,3 +1255,135 @@ tests:
         eval_time: 90m
         exp_samples:
           - { labels: '{alertname="MeshAgentsOnWebSocket"}', value: 1 }
+
+  - name: one of 300 expected agents stays offline, and later a tenth of them
+    interval: 1m
+    input_series:
+      - { series: 'mesh_node_info{job="mesh-proxy", instance="p1:7481", role="proxy", cluster="a", name="p1"}', values: 1x60 }
+      - { series: 'mesh_proxy_agents_expected{job="mesh-proxy", instance="p1:7481"}', values: 300x60 }
+      - { series: 'mesh_proxy_agents_missing{job="mesh-proxy", instance="p1:7481"}', values: 0x4 1x24 29x14 30x15 }
+      - { series: 'mesh_proxy_expected_agent_missing{job="mesh-proxy", instance="p1:7481", agent="a1"}', values: _x5 1x55 }
+      - { series: 'mesh_node_info{job="mesh-agent", instance="a1", role="agent", cluster="a", name="a1"}', values: 1x4 stale }
+      - { series: 'up{job="mesh-agent", instance="a1"}', values: 1x4 0x55 }
+    promql_expr_test:
+      - expr: *ever
+        eval_time: 50m
+        exp_samples:
+          - { labels: '{alertname="MeshExpectedAgentMissing", agent="a1"}', value: 1 }
+      - expr: *ever
+        eval_time: 1h
+        exp_samples:
+          - { labels: '{alertname="MeshExpectedAgentMissing", agent="a1"}', value: 1 }
+          - { labels: '{alertname="MeshAgentsMissing"}', value: 1 }
+
+  - name: one of ten expected agents is offline
+    interval: 1m
+    input_series:
+      - { series: 'mesh_node_info{job="mesh-proxy", instance="p1:7481", role="proxy", cluster="a", name="p1"}', values: 1x60 }
+      - { series: 'mesh_proxy_agents_expected{job="mesh-proxy", instance="p1:7481"}', values: 10x15 }
+      - { series: 'mesh_proxy_agents_missing{job="mesh-proxy", instance="p1:7481"}', values: 1x15 }
+    promql_expr_test:
+      - expr: *now
+        eval_time: 15m
+        exp_samples:
+          - { labels: '{alertname="MeshAgentsMissing"}', value: 1 }
+
+  - name: one of eleven scraped agents is cut off until its certificate ends, and later a second one is down
+    interval: 1m
+    input_series:
+      - { series: 'mesh_node_info{job="mesh-agent", instance="a1", role="agent", cluster="a", name="a1"}', values: 1x50 }
+      - { series: 'up{job="mesh-agent", instance="a1"}', values: 1x50 }
+      - { series: 'mesh_agent_connections{job="mesh-agent", instance="a1"}', values: 1x4 0x45 }
+      - { series: 'mesh_cert_expiry_timestamp_seconds{job="mesh-agent", instance="a1", certificate="node"}', values: 7776000x9 600x40 }
+      - { series: 'mesh_node_info{job="mesh-agent", instance="a2", role="agent", cluster="a", name="a2"}', values: 1x39 stale }
+      - { series: 'up{job="mesh-agent", instance="a2"}', values: 1x39 0x10 }
+      - { series: 'up{job="mesh-agent", instance="a3"}', values: 1x50 }
+      - { series: 'up{job="mesh-agent", instance="a4"}', values: 1x50 }
+      - { series: 'up{job="mesh-agent", instance="a5"}', values: 1x50 }
+      - { series: 'up{job="mesh-agent", instance="a6"}', values: 1x50 }
+      - { series: 'up{job="mesh-agent", instance="a7"}', values: 1x50 }
+      - { series: 'up{job="mesh-agent", instance="a8"}', values: 1x50 }
+      - { series: 'up{job="mesh-agent", instance="a9"}', values: 1x50 }
+      - { series: 'up{job="mesh-agent", instance="a10"}', values: 1x50 }
+      - { series: 'up{job="mesh-agent", instance="a11"}', values: 1x50 }
+    promql_expr_test:
+      - expr: *ever
+        eval_time: 39m
+        exp_samples:
+          - { labels: '{alertname="MeshAgentOffline", instance="a1", cluster="a", agent="a1"}', value: 1 }
+      - expr: *now
+        eval_time: 50m
+        exp_samples:
+          - { labels: '{alertname="MeshAgentDisconnected", instance="a1"}', value: 1 }
+          - { labels: '{alertname="MeshCertificateExpires", instance="a1", certificate="node"}', value: 1 }
+          - { labels: '{alertname="MeshNodeDown", instance="a2"}', value: 1 }
+
+  - name: one of eleven discovered agents has never answered
+    interval: 1m
+    input_series:
+      - { series: 'up{job="mesh-agent", instance="a1"}', values: 0x20 }
+      - { series: 'mesh_node_info{job="mesh-agent", instance="a2", role="agent", cluster="a", name="a2"}', values: 1x20 }
+      - { series: 'up{job="mesh-agent", instance="a2"}', values: 1x20 }
+      - { series: 'up{job="mesh-agent", instance="a3"}', values: 1x20 }
+      - { series: 'up{job="mesh-agent", instance="a4"}', values: 1x20 }
+      - { series: 'up{job="mesh-agent", instance="a5"}', values: 1x20 }
+      - { series: 'up{job="mesh-agent", instance="a6"}', values: 1x20 }
+      - { series: 'up{job="mesh-agent", instance="a7"}', values: 1x20 }
+      - { series: 'up{job="mesh-agent", instance="a8"}', values: 1x20 }
+      - { series: 'up{job="mesh-agent", instance="a9"}', values: 1x20 }
+      - { series: 'up{job="mesh-agent", instance="a10"}', values: 1x20 }
+      - { series: 'up{job="mesh-agent", instance="a11"}', values: 1x20 }
+    promql_expr_test:
+      - expr: *ever
+        eval_time: 20m
+        exp_samples:
+          - { labels: '{alertname="MeshAgentOffline", instance="a1", agent="a1"}', value: 1 }
+
+  - name: a proxy is down in a job with many agents
+    interval: 1m
+    input_series:
+      - { series: 'mesh_node_info{job="mesh-agent", instance="p1", role="proxy", cluster="a", name="p1"}', values: 1x4 stale }
+      - { series: 'up{job="mesh-agent", instance="p1"}', values: 1x4 0x15 }
+      - { series: 'mesh_node_info{job="mesh-agent", instance="a2", role="agent", cluster="a", name="a2"}', values: 1x20 }
+      - { series: 'up{job="mesh-agent", instance="a2"}', values: 1x20 }
+      - { series: 'up{job="mesh-agent", instance="a3"}', values: 1x20 }
+      - { series: 'up{job="mesh-agent", instance="a4"}', values: 1x20 }
+      - { series: 'up{job="mesh-agent", instance="a5"}', values: 1x20 }
+      - { series: 'up{job="mesh-agent", instance="a6"}', values: 1x20 }
+      - { series: 'up{job="mesh-agent", instance="a7"}', values: 1x20 }
+      - { series: 'up{job="mesh-agent", instance="a8"}', values: 1x20 }
+      - { series: 'up{job="mesh-agent", instance="a9"}', values: 1x20 }
+      - { series: 'up{job="mesh-agent", instance="a10"}', values: 1x20 }
+      - { series: 'up{job="mesh-agent", instance="a11"}', values: 1x20 }
+    promql_expr_test:
+      - expr: *ever
+        eval_time: 20m
+        exp_samples:
+          - { labels: '{alertname="MeshNodeDown", instance="p1"}', value: 1 }
+
+  - name: a problem pages at two of eleven agents and at the signer, and only warns at one
+    interval: 1m
+    input_series:
+      - { series: 'mesh_node_info{job="mesh-agent", instance="a1", role="agent", cluster="a", name="a1"}', values: 1x40 }
+      - { series: 'mesh_node_info{job="mesh-agent", instance="a2", role="agent", cluster="a", name="a2"}', values: 1x40 }
+      - { series: 'mesh_node_info{job="mesh-agent", instance="a3", role="agent", cluster="a", name="a3"}', values: 1x40 }
+      - { series: 'mesh_node_info{job="mesh-agent", instance="a4", role="agent", cluster="a", name="a4"}', values: 1x40 }
+      - { series: 'mesh_node_info{job="mesh-agent", instance="a5", role="agent", cluster="a", name="a5"}', values: 1x40 }
+      - { series: 'mesh_node_info{job="mesh-agent", instance="a6", role="agent", cluster="a", name="a6"}', values: 1x40 }
+      - { series: 'mesh_node_info{job="mesh-agent", instance="a7", role="agent", cluster="a", name="a7"}', values: 1x40 }
+      - { series: 'mesh_node_info{job="mesh-agent", instance="a8", role="agent", cluster="a", name="a8"}', values: 1x40 }
+      - { series: 'mesh_node_info{job="mesh-agent", instance="a9", role="agent", cluster="a", name="a9"}', values: 1x40 }
+      - { series: 'mesh_node_info{job="mesh-agent", instance="a10", role="agent", cluster="a", name="a10"}', values: 1x40 }
+      - { series: 'mesh_node_info{job="mesh-agent", instance="signer", role="agent", cluster="a", name="signer"}', values: 1x40 }
+      - { series: 'mesh_problems{job="mesh-agent", instance="a1", kind="denials_unsaved"}', values: 0 1x40 }
+      - { series: 'mesh_problems{job="mesh-agent", instance="a2", kind="file_overdue"}', values: 0 1x40 }
+      - { series: 'mesh_problems{job="mesh-agent", instance="a3", kind="file_overdue"}', values: 0 1x40 }
+      - { series: 'mesh_problems{job="mesh-agent", instance="signer", kind="deny_list"}', values: 0 1x40 }
+    promql_expr_test:
+      - expr: *ever
+        eval_time: 35m
+        exp_samples:
+          - { labels: '{alertname="MeshProblem", instance="a1", kind="denials_unsaved"}', value: 1 }
+          - { labels: '{alertname="MeshFileOverdue", instance="a2", kind="file_overdue"}', value: 1 }
+          - { labels: '{alertname="MeshFileOverdue", instance="a3", kind="file_overdue"}', value: 1 }
+          - { labels: '{alertname="MeshDenyListRejected", instance="signer", kind="deny_list"}', value: 1 }

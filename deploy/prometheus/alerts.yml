@@ -8,6 +8,9 @@
 # jobs. The recorded series `mesh:...` serve only these rules. They exist for proxies and for agents in trouble, so a
 # healthy agent adds none.
 #
+# Some sites of a large fleet are always switched off or broken. Faults of single agents therefore page only if they
+# affect a tenth of the fleet, and warn otherwise. In a fleet of up to ten, one agent is enough.
+#
 # A cause that flaps never fires its own alert, and would keep resetting the `for` of the silenced one. A silence must
 # therefore end after a grace period, unless the alert of the cause fires.
 #
@@ -58,6 +61,12 @@ groups:
             * on (job, namespace, instance) group_left (cluster) mesh:proxy_up
           )
 
+      # Proxies that miss some of the expected agents, but less than a tenth.
+      - record: mesh:few_agents_missing
+        expr: >-
+          0 < mesh_proxy_agents_missing < mesh_proxy_agents_expected / 10
+          unless on (job, namespace, instance) mesh:proxy_cut_off
+
       # Scraped agents that are down, or connected to no proxy.
       - record: mesh:agent_offline
         expr: |-
@@ -66,6 +75,33 @@ groups:
             or (mesh_node_info and on (job, namespace, instance) mesh_agent_connections == 0),
             "agent", "$1", "name", "(.*)"
           ))
+
+      # Offline agents of a job in which less than a tenth of the targets is offline. A target that has never answered
+      # counts as an agent if its job has agents and no proxies. Discovery gives it the agent's name as `instance`.
+      - record: mesh:agent_among_few_offline
+        expr: |-
+          (
+            mesh:agent_offline
+            or on (job, namespace, instance) label_replace(
+              group by (job, namespace, instance) (up{job=~"mesh.*"} == 0)
+              and on (job, namespace) mesh_node_info{role="agent"}
+              unless on (job, namespace) (mesh:proxy_up or mesh:node_down{role="proxy"}),
+              "agent", "$1", "instance", "(.*)"
+            )
+          ) and on (job, namespace) (
+            count by (job, namespace) (up{job=~"mesh.*"} == 0 or mesh_agent_connections == 0)
+            < count by (job, namespace) (up{job=~"mesh.*"}) / 10
+          )
+
+      # Problems that would page, at less than a tenth of a job's agents. The whole fleet depends on the signer.
+      - record: mesh:problem_of_few_agents
+        expr: |-
+          max_over_time(mesh_problems{kind=~"denials_unsaved|deny_list|file_overdue"}[1m]) > 0
+          and on (job, namespace, instance) mesh_node_info{role="agent", name!="signer"}
+          and on (job, namespace, kind) (
+            count by (job, namespace, kind) (max_over_time(mesh_problems{kind=~"denials_unsaved|deny_list|file_overdue"}[1m]) > 0)
+            < on (job, namespace) group_left () count by (job, namespace) (mesh_node_info{role="agent"}) / 10
+          )
 
       - record: mesh:agent_lost
         expr: group by (namespace, cluster, agent) (mesh:agent_missing or mesh:agent_offline)
@@ -103,8 +139,9 @@ groups:
       - record: mesh:agent_in_grace
         expr: mesh:agent_offline unless count_over_time(mesh:agent_offline[30m:1m]) > 10
 
-      # Offline agents for which an alert of the proxies pages, or is about to. Proxies name only 100 missing agents, so
-      # beyond that number any offline agent may be among them. The ranges bridge the `for` of MeshAgentsMissing.
+      # Offline agents that do not page themselves: an alert of the proxies pages or is about to, or they are too few.
+      # Proxies name only 100 missing agents, so beyond that number any offline agent may be among them. The ranges
+      # bridge the `for` of MeshAgentsMissing.
       - record: mesh:agent_reported
         expr: |-
           (
@@ -117,9 +154,13 @@ groups:
             or mesh:agent_offline and on (namespace, cluster, agent) last_over_time(mesh:agent_in_outage[15m])
             or mesh:agent_offline and on (namespace, cluster) (
               mesh:proxy_up
-              and on (job, namespace) last_over_time(ALERTS{alertname="MeshAgentsMissing", alertstate="firing"}[15m])
+              and on (job, namespace) (
+                last_over_time(ALERTS{alertname="MeshAgentsMissing", alertstate="firing"}[15m])
+                or last_over_time(mesh:few_agents_missing[15m])
+              )
             )
           )
+          or mesh:agent_among_few_offline
 
   - name: mesh-agents
     rules:
@@ -150,13 +191,15 @@ groups:
 
       - alert: MeshAgentOffline
         # Replaces a silenced MeshNodeDown or MeshAgentDisconnected, unless MeshExpectedAgentMissing names the agent.
-        expr: mesh:agent_reported unless on (namespace, cluster, agent) mesh:agent_missing
+        expr: >-
+          mesh:agent_reported unless on (namespace, cluster, agent) mesh:agent_missing
+          unless (mesh:agent_reported{cluster=""} and on (namespace, agent) mesh:agent_missing)
         for: 10m
         labels:
           severity: warning
         annotations:
           summary: The agent {{ $labels.agent }} at {{ $labels.instance }} is down, or connected to no proxy.
-          description: It is probably part of an outage for which another alert pages.
+          description: Only a few agents are offline, or it is part of an outage for which another alert pages.
           remedy: Find when and why it was lost with `mesh agents {{ $labels.agent }}`; docs/ALERTS.md#meshagentoffline
           runbook_url: https://git.example.com/mesh/blob/main/docs/ALERTS.md#meshagentoffline
 
@@ -185,10 +228,12 @@ groups:
           runbook_url: https://git.example.com/mesh/blob/main/docs/ALERTS.md#meshagentbelowdesired
 
       - alert: MeshAgentsMissing
-        # Every proxy reports the same number. Silent if the alert of a site or port pages for all these agents.
+        # Every proxy reports the same number. Silent for less than a tenth of the expected agents, and if the alert of a
+        # site or port pages for all these agents.
         expr: |-
           max by (job, namespace) (
             mesh_proxy_agents_missing > 0
+            unless on (job, namespace, instance) mesh:few_agents_missing
             unless on (job, namespace, instance) mesh:proxy_cut_off
             unless on (job, namespace, instance) (
               mesh_proxy_agents_missing * on (job, namespace, instance) group_left (cluster) mesh:proxy_up
@@ -421,7 +466,9 @@ groups:
 
       - alert: MeshFileOverdue
         # On a very slow disk, the problem ends with each operation.
-        expr: max_over_time(mesh_problems{kind="file_overdue"}[1m]) > 0
+        expr: >-
+          max_over_time(mesh_problems{kind="file_overdue"}[1m]) > 0
+          unless on (job, namespace, instance, kind) mesh:problem_of_few_agents
         for: 2m
         labels:
           severity: critical
@@ -435,7 +482,9 @@ groups:
           runbook_url: https://git.example.com/mesh/blob/main/docs/ALERTS.md#meshfileoverdue
 
       - alert: MeshDenyListRejected
-        expr: mesh_problems{kind="deny_list"} > 0
+        expr: >-
+          mesh_problems{kind="deny_list"} > 0
+          unless on (job, namespace, instance, kind) mesh:problem_of_few_agents
         for: 1m
         labels:
           severity: critical
@@ -504,7 +553,9 @@ groups:
           runbook_url: https://git.example.com/mesh/blob/main/docs/ALERTS.md#meshsharedconfig
 
       - alert: MeshDenialsUnsaved
-        expr: mesh_problems{kind="denials_unsaved"} > 0
+        expr: >-
+          mesh_problems{kind="denials_unsaved"} > 0
+          unless on (job, namespace, instance, kind) mesh:problem_of_few_agents
         for: 2m
         labels:
           severity: critical
@@ -545,6 +596,7 @@ groups:
               (mesh:agent_cert_expiry:scraped or ALERTS{alertname=~"MeshCertificateExpires(Soon)?", alertstate="firing"})
             )
           )
+          or mesh:problem_of_few_agents
         for: 30m
         labels:
           severity: warning
@@ -644,9 +696,9 @@ groups:
       - alert: MeshDialErrors
         # At least ten failures that the mesh causes, and not the target or the user.
         expr: >-
-          sum by (job, instance) (rate(mesh_dials_total{result=~"lost|internal|overloaded|timeout"}[5m]))
+          sum by (job, instance) (rate(mesh_dials_total{result=~"lost|internal|overloaded"}[5m]))
           / sum by (job, instance) (rate(mesh_dials_total[5m])) > 0.05
-          and sum by (job, instance) (increase(mesh_dials_total{result=~"lost|internal|overloaded|timeout"}[5m])) > 10
+          and sum by (job, instance) (increase(mesh_dials_total{result=~"lost|internal|overloaded"}[5m])) > 10
         for: 10m
         labels:
           severity: critical
@@ -658,6 +710,24 @@ groups:
           description: Users get an error, or a reset, where the mesh should have connected them.
           remedy: Look at the reasons in mesh_dials_total and the access log; docs/ALERTS.md#meshdialerrors
           runbook_url: https://git.example.com/mesh/blob/main/docs/ALERTS.md#meshdialerrors
+
+      - alert: MeshDialTimeouts
+        # A warning, because a firewall in front of one target that is dialled regularly is enough.
+        expr: >-
+          sum by (job, instance) (rate(mesh_dials_total{result="timeout"}[5m]))
+          / sum by (job, instance) (rate(mesh_dials_total[5m])) > 0.05
+          and sum by (job, instance) (increase(mesh_dials_total{result="timeout"}[5m])) > 10
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: >-
+            {{ $node := $labels.instance }}{{ range printf "{__name__=~'mesh_node_info|mesh:node_down', job=%q, instance=%q}"
+            $labels.job $node | query }}{{ $node = printf "%s (%s)" .Labels.name $labels.instance }}{{ end -}}
+            {{ $value | humanizePercentage }} of the dials through {{ $node }} time out.
+          description: Targets, or the paths to their agents, do not respond.
+          remedy: Find the agents and targets in the access log; docs/ALERTS.md#meshdialtimeouts
+          runbook_url: https://git.example.com/mesh/blob/main/docs/ALERTS.md#meshdialtimeouts
 
       - alert: MeshStreamsBlocked
         # Waiting is normal in bulk transfers. This fires if at least ten streams and more than half of all wait,
@@ -745,12 +815,16 @@ groups:
 
   - name: mesh-certificates
     rules:
-      # A certificate with a known start counts only in the last quarter of its life, when its renewal is overdue.
+      # A certificate with a known start counts only in the last quarter of its life, when its renewal is overdue. One
+      # for less than 14 days counts only in the last 24th, because tools such as Vault Agent wait for up to 95% of it.
+      # That does not apply to ACME, which the proxy renews itself.
       - record: mesh:cert_expiry:due
         expr: >-
           mesh_cert_expiry_timestamp_seconds < time() + 14 * 86400
           unless mesh_cert_expiry_timestamp_seconds - time()
           >= (mesh_cert_expiry_timestamp_seconds - mesh_cert_not_before_timestamp_seconds) / 4
+          unless mesh_cert_expiry_timestamp_seconds{certificate!~"acme:.*"} - time()
+          >= (mesh_cert_expiry_timestamp_seconds - mesh_cert_not_before_timestamp_seconds < 14 * 86400) / 24
 
       # The earliest of these for each scraped agent, by its name.
       - record: mesh:agent_cert_expiry:scraped
@@ -793,9 +867,11 @@ groups:
           runbook_url: https://git.example.com/mesh/blob/main/docs/ALERTS.md#meshcertificateexpiressoon
 
       - alert: MeshCertificateExpires
+        # An offline agent cannot renew, and another alert reports it.
         expr: >-
           (mesh:cert_expiry:due or mesh:agent_cert_expiry:unscraped and mesh:agent_cert_expiry:unscraped offset 3m)
           - time() < 2 * 86400
+          unless on (job, namespace, instance) mesh:agent_reported
         labels:
           severity: critical
         annotations:

@@ -17,8 +17,8 @@ scrape_configs:
           - proxy-1.example.com:7481
           - proxy-2.example.com:7481
 
-  # Omit agents that Prometheus cannot reach: their outages show in the metrics of
-  # the proxies, which count their connected agents.
+  # Omit agents that Prometheus cannot reach: their outages show in the metrics of the proxies.
+  # To scrape them through a proxy, see docs/operate/monitoring.md#scrape-hosts-behind-nat.
   - job_name: mesh-agent
     static_configs:
       - targets:

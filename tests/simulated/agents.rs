@@ -2,6 +2,7 @@
 
 mod balancers;
 mod churn;
+mod discovery;
 mod herd;
 mod idle;
 mod leases;

@@ -2,6 +2,7 @@
 
 mod alerts;
 mod dashboard;
+mod discovery;
 mod links;
 mod metrics;
 mod scrapes;

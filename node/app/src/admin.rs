@@ -7,6 +7,7 @@ mod api;
 mod bundle;
 mod clients;
 mod deny;
+mod discovery;
 mod drain;
 mod error;
 mod events;
@@ -286,12 +287,10 @@ impl Listeners {
         self,
         tasks: &mut Tasks,
         runtime: &Handle,
-        registry: &Registry,
-        readiness: &Readiness,
+        open: OpenRoutes,
         api: impl Fn() -> Router + Send + Sync + 'static,
         stop: &CancellationToken,
     ) {
-        let routes = routes(registry, readiness);
         let api = Arc::new(api);
         if let Some((socket, path)) = self.default_socket {
             let api = api.clone();
@@ -303,18 +302,17 @@ impl Listeners {
             );
             tasks.spawn_on(served, runtime);
         }
-        let of_metrics = routes.clone();
         let metrics = self.control.metrics.run(
             self.metrics,
             |config| bind_metrics(config.as_ref()),
-            move |listener, stop| Box::pin(serve::serve(listener.0, of_metrics.clone(), stop)),
+            move |listener, stop| Box::pin(serve::serve(listener.0, open.metrics.clone(), stop)),
             stop.clone(),
         );
         tasks.spawn_on(metrics, runtime);
         let admin = self.control.admin.run(
             self.admin,
             bind_admin,
-            move |listener, stop| Box::pin(listener.serve(routes.clone().merge(api()), stop)),
+            move |listener, stop| Box::pin(listener.serve(open.admin.clone().merge(api()), stop)),
             stop.clone(),
         );
         tasks.spawn_on(admin, runtime);
@@ -337,6 +335,22 @@ impl AdminListener {
             Self::Unix(socket) => {
                 serve::serve(socket, protect_socket(all), stop).await;
             }
+        }
+    }
+}
+
+/// The routes that each listener serves apart from the admin API.
+pub(crate) struct OpenRoutes {
+    metrics: Router,
+    admin: Router,
+}
+
+impl OpenRoutes {
+    pub(crate) fn new(registry: &Registry, readiness: &Readiness, node: &Node) -> Self {
+        let both = routes(registry, readiness);
+        Self {
+            metrics: both.clone().merge(discovery::routes(node, readiness)),
+            admin: both,
         }
     }
 }

@@ -238,7 +238,8 @@ pub async fn start_with_socket(
         proxy.set_admin_routes(Router::clone(&api));
     }
     let stop = stop_servers.clone();
-    let routes = move || Router::clone(&api).merge(admin::page(node.clone(), stop.clone()));
+    let shown = node.clone();
+    let routes = move || Router::clone(&api).merge(admin::page(shown.clone(), stop.clone()));
     let mut servers = Tasks::new("admin listener");
     if let Some(log) = log.clone() {
         let stop = stop_servers.clone();
@@ -261,8 +262,7 @@ pub async fn start_with_socket(
     listeners.serve(
         &mut servers,
         &runtimes.admin,
-        &registry,
-        &readiness,
+        admin::OpenRoutes::new(&registry, &readiness, &node),
         routes,
         &stop_servers,
     );

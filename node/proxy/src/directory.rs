@@ -10,6 +10,7 @@
 //! | `agent_connection.rs` | the agents at this proxy |
 //! | `route_tables.rs` | the agents at its peers |
 //! | `absent.rs` | the agents that have disconnected, or are missing, and their file |
+//! | `known_services.rs` | the services that each agent has announced last |
 //! | `agent_changes.rs` | the events that can change the result of a dial to an agent |
 //! | `members.rs`, `peer_links.rs` | the members of the mesh; the open connections to them |
 //! | `silent_agents.rs`, `failing_services.rs` | what a peer has reported about the state of its agents |
@@ -21,6 +22,7 @@ pub(crate) mod agent_changes;
 pub(crate) mod agent_connection;
 pub(crate) mod clones;
 pub(crate) mod failing_services;
+pub(crate) mod known_services;
 pub(crate) mod members;
 pub(crate) mod peer_links;
 pub(crate) mod round_trips;
@@ -32,18 +34,26 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mesh_io::changes::Changes;
+use mesh_io::clock::WallClock;
 use mesh_proto::name::{AgentName, NodeName};
 
 use self::absent::{AbsentAgents, DisconnectCause};
 use self::agent_changes::AgentChanges;
 use self::agent_connection::AgentConnections;
 use self::clones::OwnClones;
+use self::known_services::{Announcements, KnownServices};
 use self::route_tables::{RouteKind, RouteTable};
 use crate::context::lifecycle::{Lifecycle, Phase};
 use crate::context::metrics::ProxyMetrics;
 
 /// The interval between counts of the missing agents.
 const COUNT_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The interval at which the services of agents that are no longer known are removed.
+const PRUNE_INTERVAL: Duration = Duration::from_secs(600);
+
+/// How many agents at peers are read from the route table at once. Its lock is held meanwhile, which delays new routes.
+const ROUTES_PER_PAGE: usize = 1_000;
 
 /// The known locations of agents and of other clusters, whose proxies connect as an agent with the cluster's name.
 ///
@@ -58,6 +68,7 @@ pub(super) struct AgentDirectory {
     /// The same for other clusters.
     cluster_routes: Arc<RouteTable>,
     pub(super) absent: AbsentAgents,
+    pub(super) services: KnownServices,
     pub(super) changes: AgentChanges,
     /// Notified when an agent at this proxy reports a different set of problems.
     pub(super) problem_changes: Changes,
@@ -77,6 +88,7 @@ impl AgentDirectory {
             agent_routes: Arc::new(RouteTable::new(epoch, RouteKind::Agents)),
             cluster_routes: Arc::new(RouteTable::new(epoch, RouteKind::Clusters)),
             absent,
+            services: KnownServices::default(),
             changes: AgentChanges::new(),
             problem_changes: Changes::default(),
             clones: Arc::default(),
@@ -112,6 +124,48 @@ impl AgentDirectory {
     /// Whether an agent is connected, here or at a peer.
     pub(super) fn is_connected(&self, agent: &AgentName) -> bool {
         self.connections.has(agent) || !self.routes_of(agent).holders(agent).is_empty()
+    }
+
+    /// The agents of the cluster that are connected, offline or expected.
+    pub(super) fn all_agents(&self) -> BTreeSet<NodeName> {
+        let mut agents = BTreeSet::clone(&self.absent.expected());
+        // The offline agents are read before and after the others, so that one that moves between both is not missed.
+        agents.extend(self.absent.disconnected());
+        agents.extend(self.connections.names());
+        let mut page = self.agent_routes.agents(None, ROUTES_PER_PAGE);
+        while let Some(last) = page.last() {
+            agents.extend(page.iter().filter_map(AgentName::node));
+            page = self.agent_routes.agents(Some(last), ROUTES_PER_PAGE);
+        }
+        agents.extend(self.absent.disconnected());
+        agents
+    }
+
+    /// Records the services of the connection that gets the agent's dials at this proxy, if there is one.
+    pub(super) fn remember_services(&self, agent: &AgentName, now: i64) {
+        if let Some(name) = agent.node()
+            && let Some(connection) = self.connections.live(agent).first()
+            && self.services.announce(name, &connection.services(), now)
+        {
+            self.absent.changes.notify();
+        }
+    }
+
+    /// Adds the services that a peer knows.
+    pub(super) fn import_services(&self, announcements: Announcements, now: i64) {
+        if self.services.import(announcements, now) {
+            self.absent.changes.notify();
+        }
+    }
+
+    /// Removes the services of forgotten and temporary agents. Never completes.
+    pub(super) async fn prune_services(self: Arc<Self>, clock: WallClock) {
+        loop {
+            // The services of a new agent can arrive before its route, so recent ones stay.
+            let start = clock.unix_time();
+            tokio::time::sleep(PRUNE_INTERVAL).await;
+            self.services.prune(&self.all_agents(), start);
+        }
     }
 
     /// The agents that the config expects and that no proxy of the cluster holds, as far as this one knows.
@@ -162,12 +216,12 @@ impl AgentDirectory {
         let mut expected = self.absent.watch_expected();
         loop {
             lifecycle.wait_for(|phase| phase != Phase::Joining).await;
-            let expects_any = !expected.borrow_and_update().is_empty();
-            metrics.set_missing_agents(&self.missing_agents());
+            let expected_count = expected.borrow_and_update().len();
+            metrics.set_missing_agents(&self.missing_agents(), expected_count);
             tokio::select! {
                 biased;
                 _ = expected.changed() => {}
-                () = tokio::time::sleep(COUNT_INTERVAL), if expects_any => {}
+                () = tokio::time::sleep(COUNT_INTERVAL), if expected_count > 0 => {}
             }
         }
     }

@@ -43,7 +43,7 @@ pub use self::handle::Reports;
 pub use self::sites::SitesReport;
 pub use self::traffic::UsageReport;
 pub use self::view::View;
-pub use self::whole_mesh::{MeshOverview, PeerOverviews, Reader};
+pub use self::whole_mesh::{DiscoveryError, MeshOverview, PeerOverviews, Reader};
 use crate::acme::Acme;
 use crate::clients::users::UserConnections;
 use crate::context::environment::Environment;
@@ -106,6 +106,10 @@ pub struct ProxyReporter {
     pub(super) sites: Arc<Live<Vec<SiteHealth>>>,
     /// The same of the `tcp` and `udp` ingresses.
     pub(super) ports: Arc<Live<Vec<SiteHealth>>>,
+    /// Whether the directory had all agents of the cluster after the last copy from the peers.
+    pub(super) discovery_state: Arc<Live<Result<(), DiscoveryError>>>,
+    /// Whether the proxy has loaded the offline agents of an earlier run.
+    pub(super) has_agents_file: bool,
 }
 
 impl ProxyReporter {

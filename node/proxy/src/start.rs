@@ -60,7 +60,7 @@ use crate::listen::{listen, server_config};
 use crate::peers::history::History;
 use crate::peers::reads::PeerReader;
 use crate::peers::snapshots::{self, Snapshots};
-use crate::report::ProxyReporter;
+use crate::report::{DiscoveryError, ProxyReporter};
 use crate::router::Router;
 use crate::tunnels::{Resources, Tunnels};
 
@@ -337,6 +337,8 @@ impl Proxy {
                 imbalance: Arc::new(Live::new(None)),
                 sites: Arc::new(Live::new(Vec::new())),
                 ports: Arc::new(Live::new(Vec::new())),
+                discovery_state: Arc::new(Live::new(Err(DiscoveryError::Starting))),
+                has_agents_file: agents_file.as_ref().is_some_and(|file| file.was_read),
                 tunnels: resources,
                 acme,
                 system_tls: ingresses.system_tls.clone(),

@@ -71,12 +71,17 @@ impl Prometheus {
                 .collect();
             config = config.replace(example, &nodes);
         }
+        fs::write(dir.join("alerts.yml"), alerts)?;
+        Self::with_config(dir, &config)
+    }
+
+    /// Starts Prometheus in `dir` with a config that ends with its list of jobs.
+    pub(crate) fn with_config(dir: &Path, config: &str) -> Result<Self> {
         let listen = free_port()?;
         let own_job = format!(
             "  - {{ job_name: prometheus, static_configs: [{{ targets: ['{listen}'] }}] }}\n"
         );
-        fs::write(dir.join("prometheus.yml"), config + &own_job)?;
-        fs::write(dir.join("alerts.yml"), alerts)?;
+        fs::write(dir.join("prometheus.yml"), format!("{config}{own_job}"))?;
         let mut command = programs::command("prometheus")?;
         command
             .current_dir(dir)

@@ -9,8 +9,9 @@ use crate::declare::{section, settings};
 use crate::errors::quoted;
 use crate::key::full_key;
 use crate::reload::Reloaded;
+use crate::role::Role;
 use crate::setting::Setting;
-use crate::values::{is_loopback, listen_address, parse_listen_address, path, string, table};
+use crate::values::{flag, is_loopback, listen_address, parse_listen_address, path, string, table};
 
 /// The longest path of a Unix socket.
 const UNIX_PATH_BYTES_MAX: usize = 107;
@@ -23,6 +24,12 @@ settings! {
     required {
         /// The TCP address for `/metrics`, `/healthz` and `/readyz`.
         listen: SocketAddr => listen_address().example(r#""0.0.0.0:7481""#).hint("or remove the section").live(),
+    }
+    other_keys {
+        /// Whether the listener also serves `/discovery`, the list of agents for Prometheus.
+        ///
+        /// Anyone who reaches the listener can then read [the names, services and sets](metrics.md#discovery) of all agents.
+        discovery: bool = false => flag().only(Role::Proxy).live(),
     }
 }
 

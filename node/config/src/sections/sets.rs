@@ -131,6 +131,13 @@ impl Sets {
             .collect()
     }
 
+    /// Returns the sets of `[sets.agent]`, sorted by name.
+    pub fn of_agents(&self) -> Vec<(&str, &AgentPattern)> {
+        let sets = self.0.iter();
+        sets.filter_map(|(name, set)| Some((name.as_str(), set.as_ref()?.agents.as_ref().ok()?)))
+            .collect()
+    }
+
     /// Returns the members of a set that lists agents of this cluster by name. An error is the remedy.
     pub(super) fn exact_agents(&self, name: &str) -> Result<&[NodeName], String> {
         match self.0.get(name) {

@@ -124,6 +124,8 @@ impl AgentServer {
 
         // Not at the registration: a hello that fails afterwards records no disconnect in place of the removed one.
         self.directory.absent.connected(&agent);
+        self.directory
+            .remember_services(&agent, self.env.clock.unix_time());
 
         let connection = registration.connection.clone();
         match (&proxy, agent.node()) {
@@ -181,6 +183,9 @@ impl AgentServer {
                 .ended(&self.settings.name, &connection, cause);
         }
         drop(registration);
+        // An older process of the agent may get the dials again.
+        self.directory
+            .remember_services(&agent, self.env.clock.unix_time());
         self.directory.changes.notify(&agent);
         log_disconnect(&connection, reason);
 

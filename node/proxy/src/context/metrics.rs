@@ -57,6 +57,7 @@ pub struct ProxyMetrics {
     pub agents: IntGauge,
     /// Expected agents that no proxy holds.
     pub agents_missing: IntGauge,
+    agents_expected: IntGauge,
     missing_by_name: IntGaugeVec,
     /// The distinct agents at all proxies.
     pub(crate) cluster_agents: IntGauge,
@@ -208,6 +209,7 @@ impl ProxyMetrics {
             gossip_refused: catalog::GOSSIP_REFUSED.register(registry)?,
             agents: catalog::AGENTS.register(registry)?,
             agents_missing: catalog::AGENTS_MISSING.register(registry)?,
+            agents_expected: catalog::AGENTS_EXPECTED.register(registry)?,
             missing_by_name: catalog::EXPECTED_AGENT_MISSING.register(registry)?,
             cluster_agents: catalog::CLUSTER_AGENTS.register(registry)?,
             agent_expiries: catalog::AGENT_CERT_EXPIRY.register(registry)?,
@@ -232,7 +234,8 @@ impl ProxyMetrics {
     }
 
     /// Sets the expected agents that no proxy holds.
-    pub(crate) fn set_missing_agents(&self, missing: &[NodeName]) {
+    pub(crate) fn set_missing_agents(&self, missing: &[NodeName], expected: usize) {
+        self.agents_expected.set(gauge_value(expected));
         let named = missing.iter().take(MISSING_NAMED_MAX);
         let series = named.map(|name| (name.as_str(), 1)).collect();
         metrics::set_series(&self.missing_by_name, &series);

@@ -286,7 +286,7 @@ impl PeerReader {
     /// Returns the coverage before any peer has answered. Only this proxy counts as answered, and the proxies that have
     /// none of the `links` are missing. One that has left the mesh in an orderly way is not missing while gossip
     /// remembers that.
-    fn initial_coverage(&self, links: &[Arc<PeerLink>]) -> Coverage {
+    pub(crate) fn initial_coverage(&self, links: &[Arc<PeerLink>]) -> Coverage {
         let mut coverage = Coverage {
             complete: true,
             answered: vec![self.settings.name.to_string()],

@@ -3,6 +3,7 @@
 mod access_list;
 mod agent_problems;
 mod agents;
+mod discovery;
 mod lost_agents;
 mod offline;
 mod overview;
@@ -26,6 +27,7 @@ use mesh_proto::wire::read::PeerRead;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+pub use self::discovery::DiscoveryError;
 pub use self::overview::{MeshOverview, PeerOverviews};
 use super::{ProxyReporter, View};
 use crate::clients::administer::Caller;
@@ -56,6 +58,8 @@ pub(super) enum Query {
     Offline(Option<NodeName>),
     /// The records of these agents.
     Disconnects(Vec<NodeName>),
+    /// The changes of the known services after this version.
+    Services(u64),
 }
 
 impl Query {
@@ -196,6 +200,9 @@ impl ProxyReporter {
             (Query::User(name), _) => serde_json::to_vec(&self.connected_user(&name)),
             (Query::Offline(after), _) => serde_json::to_vec(&self.offline_part(after.as_ref())),
             (Query::Disconnects(agents), _) => serde_json::to_vec(&self.disconnects_part(agents)),
+            (Query::Services(version), _) => {
+                serde_json::to_vec(&self.directory.services.changes_after(version))
+            }
             (Query::Overview, _) => serde_json::to_vec(&self.overview_part()),
         };
         json.map_err(AnswerError::Encoding)
@@ -231,6 +238,7 @@ fuzz_target!(
         r#"{"user":"bob"}"#,
         r#"{"denial":"serial 8f"}"#,
         r#"{"offline":"a1"}"#,
+        r#"{"services":7}"#,
         r#"{"disconnects":["a1"]}"#
     ],
     |text: &str| {

@@ -178,6 +178,12 @@ impl Proxy {
         );
         tasks.spawn_until(cut, gauges);
         tasks.spawn_until(cut, self.reporter.clone().learn_offline_agents());
+        tasks.spawn_until(cut, self.reporter.clone().prepare_discovery());
+        let pruning = self
+            .directory
+            .clone()
+            .prune_services(self.env.clock.clone());
+        tasks.spawn_until(cut, pruning);
         if let Some(file) = self.agents_file.clone() {
             tasks.spawn_until(cut, file.maintain());
         }

@@ -194,6 +194,8 @@ impl AgentServer {
                 }
                 connection.set_failing(services.failing(), &self.env.metrics.checks_failing);
                 connection.set_services(services.services);
+                self.directory
+                    .remember_services(&connection.agent, self.env.clock.unix_time());
                 // An agent sends its services after each change of its config or of their health.
                 self.directory
                     .changes

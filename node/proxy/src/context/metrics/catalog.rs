@@ -100,6 +100,12 @@ metrics! {
         "Connections of agents beside which another live process had the same identity.",
     );
 
+    /// Agents in `proxy.expected_agents_file`.
+    AGENTS_EXPECTED: IntGauge = Declaration::new(
+        "mesh_proxy_agents_expected",
+        "Agents of proxy.expected_agents_file.",
+    );
+
     /// Agents in `proxy.expected_agents_file` that are not connected to any proxy.
     AGENTS_MISSING: IntGauge = Declaration::new(
         "mesh_proxy_agents_missing",

@@ -19,7 +19,8 @@ use tokio::time::timeout;
 
 use super::disconnect::REFRESH_INTERVAL;
 use super::{DISCONNECTS_MAX, Disconnect, DisconnectCause, Disconnects};
-use crate::directory::AgentDirectory;
+use crate::directory::known_services::Announcements;
+use crate::directory::{AgentDirectory, ROUTES_PER_PAGE};
 
 const LOG_TARGET: &str = "node::proxy::agents";
 
@@ -37,12 +38,12 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 /// How long a stopping proxy waits for its disk.
 const LAST_WRITE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How many agents at peers are read from the route table at once. Its lock is held meanwhile, which delays new routes.
-const ROUTES_PER_PAGE: usize = 1_000;
-
 #[derive(Serialize, Deserialize)]
-struct Content {
-    agents: Disconnects,
+pub(super) struct Content {
+    pub(super) agents: Disconnects,
+    /// The last known services of these agents.
+    #[serde(default)]
+    services: Announcements,
 }
 
 /// The file of one proxy.
@@ -54,6 +55,8 @@ pub(crate) struct AgentsFile {
     path: PathBuf,
     proxy: NodeName,
     directory: Arc<AgentDirectory>,
+    /// Whether the file of an earlier run was loaded.
+    pub(crate) was_read: bool,
 }
 
 impl AgentsFile {
@@ -65,8 +68,14 @@ impl AgentsFile {
     /// ignored. Blocks.
     pub(crate) fn open(state_dir: &Path, proxy: NodeName, directory: Arc<AgentDirectory>) -> Self {
         let path = Self::path(state_dir);
-        match read(&path) {
-            Ok(records) => directory.absent.import(records),
+        let content = read(&path);
+        let was_read = content.is_ok();
+        match content {
+            Ok(content) => {
+                directory.absent.import(content.agents);
+                let now = directory.absent.clock.unix_time();
+                directory.services.import(content.services, now);
+            }
             Err(error) if error.kind() == ErrorKind::NotFound => {}
             Err(error) => {
                 tracing::warn!(target: LOG_TARGET, file = %path.display(), %error, "cannot read the list of offline agents; beginning a new one");
@@ -76,6 +85,7 @@ impl AgentsFile {
             path,
             proxy,
             directory,
+            was_read,
         }
     }
 
@@ -109,9 +119,12 @@ impl AgentsFile {
     /// Writes the file, and returns the pause before the next write. Blocks, also while it collects the records of a
     /// large fleet.
     fn write(&self, path: &Path) -> io::Result<Duration> {
-        let content = Content {
-            agents: self.records(),
-        };
+        let agents = self.records();
+        let services = agents
+            .keys()
+            .filter_map(|agent| Some((agent.clone(), self.directory.services.of(agent)?)))
+            .collect();
+        let content = Content { agents, services };
         state_dir::replace(path, &serde_json::to_vec(&content)?).map_err(io::Error::other)?;
         Ok(PAUSE_PER_RECORD.mul_f64(content.agents.len() as f64))
     }
@@ -159,9 +172,9 @@ impl AgentsFile {
     }
 }
 
-pub(super) fn read(path: &Path) -> io::Result<Disconnects> {
+pub(super) fn read(path: &Path) -> io::Result<Content> {
     let bytes = certs::read_file(path, FILE_BYTES_MAX, FileKinds::Regular)?;
-    Ok(serde_json::from_slice::<Content>(&bytes)?.agents)
+    Ok(serde_json::from_slice(&bytes)?)
 }
 
 #[cfg(any(test, mesh_fuzz))]
@@ -173,7 +186,7 @@ fuzz_target!(
         "b":{"seen":-1,"cause":"forgotten","proxy":"p2"}}}"#
     ],
     |json: &[u8]| {
-        let Ok(Content { agents }) = serde_json::from_slice(json) else {
+        let Ok(Content { agents, .. }) = serde_json::from_slice(json) else {
             return;
         };
         for (a, b) in agents.values().zip(agents.values().rev()) {
@@ -195,8 +208,7 @@ mod tests {
         let path = Path::new(env!("CARGO_MANIFEST_DIR"))
             .join("src/directory/absent/fixtures/v0_5/agents.json");
         let released: Value = serde_json::from_slice(&std::fs::read(&path).unwrap()).unwrap();
-        let agents = read(&path).unwrap();
-        let written = serde_json::to_value(Content { agents }).unwrap();
+        let written = serde_json::to_value(read(&path).unwrap()).unwrap();
         for (agent, record) in released["agents"].as_object().unwrap() {
             for (field, value) in record.as_object().unwrap() {
                 assert_eq!(&written["agents"][agent][field], value, "{agent} {field}");

@@ -154,7 +154,7 @@ fn the_format_is_pinned_and_accepts_later_additions() {
     .unwrap();
     let expected = [detailed(TIMED_OUT, 7), end(AtPeer, 8)].map(|it| Disconnect { at: None, ..it });
     assert_eq!(
-        Vec::from_iter(file::read(stored.path()).unwrap().into_values()),
+        Vec::from_iter(file::read(stored.path()).unwrap().agents.into_values()),
         expected
     );
 }

@@ -18,7 +18,7 @@ use crate::report::{InvalidQuery, ProxyReporter, View, parse};
 const DESCRIBING_PROXIES: usize = 3;
 
 /// The number of agents after which other tasks of the thread can run.
-const AGENTS_PER_TURN: usize = 128;
+pub(super) const AGENTS_PER_TURN: usize = 128;
 
 impl ProxyReporter {
     /// Like [`Self::agents`], with the connections to peers and the reasons that they know.

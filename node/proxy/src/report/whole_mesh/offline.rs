@@ -89,7 +89,7 @@ impl ProxyReporter {
         }
     }
 
-    async fn copy_offline_agents(&self, link: &PeerLink) -> Result<(), ReadError> {
+    pub(super) async fn copy_offline_agents(&self, link: &PeerLink) -> Result<(), ReadError> {
         let (caller, view) = (&Caller::Operator(String::new()), &View::Everything);
         let mut after = None;
         for _ in 0..DISCONNECTS_MAX.div_ceil(PAGE_RECORDS) {
