@@ -183,6 +183,7 @@ fn examples_have_every_key() {
         .iter()
         .any(|section| key.starts_with(section))
             || [
+                ".metrics.discovery",
                 ".quic.listen",
                 ".quic.advertise",
                 ".quic.peer_advertise",
