@@ -1,8 +1,10 @@
 //! The real binary applies changes of its files at run time: config, certificates, tokens and the deny list.
 
+mod audit;
 mod auth_files;
 mod denied;
 mod denied_certificates;
+mod drift;
 mod embedded;
 mod emptied;
 mod files;

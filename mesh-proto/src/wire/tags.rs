@@ -317,6 +317,10 @@ tags! {
 
     /// The agent's problems, one bit each, as a big-endian u32.
     PROBLEMS = 3;
+
+    /// The digest of the agent's effective config. Earlier versions and embedded agents do not report it.
+    #[doc(hidden)]
+    CONFIG_DIGEST = 4 => with_config_digest, config_digest: u64;
 }
 
 tags! {

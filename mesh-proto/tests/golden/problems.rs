@@ -1,4 +1,4 @@
-//! The problems that an agent reports.
+//! The problems and the config digest that an agent reports.
 
 use mesh_proto::wire::problems::{AgentProblem, AgentProblems};
 use mesh_proto::wire::{AgentFrame, Connections};
@@ -25,6 +25,17 @@ fn each_kind_has_its_bit() {
             &["00000009 8204 00 00 01 03 04 000000", bits],
         );
     }
+}
+
+#[test]
+fn the_config_digest_has_eight_bytes() {
+    assert_eq!(Connections::default().config_digest(), None);
+    let frame = Connections::default().with_config_digest(0x0102_0304_0506_0708);
+    assert_eq!(frame.config_digest(), Some(0x0102_0304_0506_0708));
+    pinned(
+        &AgentFrame::Connections(frame),
+        &["0000000d 8204 00 00 01 04 08 0102030405060708"],
+    );
 }
 
 #[test]

@@ -37,6 +37,7 @@ impl AgentContext {
         config: AgentSpec,
         share: Option<ShareOptions>,
     ) -> Arc<Self> {
+        parts.node_metrics.set_config_digest(config.config_digest());
         let renewals = RenewalHistory::new(&config.renewal);
         let role = if config.renewal.serves.is_some() {
             DenialRole::Signer
@@ -72,7 +73,8 @@ impl AgentContext {
     /// Applies the parts of a new config of the same identity that a running agent can change. Open connections
     /// continue, except those to proxies that the new config does not trust, and those that it no longer allows.
     pub fn reload(&self, new: AgentSpec) -> Reloaded {
-        let (config, reloaded) = self.config().apply_reload(new);
+        let before = self.config();
+        let (config, reloaded) = before.apply_reload(new);
         sso::warn_of_renaming(&self.identity, &config.keys.sso);
         self.pool
             .node_metrics
@@ -81,14 +83,18 @@ impl AgentContext {
             .state
             .configure(config.proxies.clone(), config.connection_count);
         self.replace_config(Some(config.deny.clone()), config);
+        self.config().log_access_since(&before, &reloaded.changed);
         reloaded
     }
 
     /// Applies the lines of `tls.deny`, and nothing else.
     pub fn revoke(&self, local: &Arc<DenyList>) {
+        let before = self.config();
         self.pool.denials.reload(Some(local.clone()), None, |deny| {
             self.pool.config.edit(|config| config.deny = deny.clone());
         });
+        self.publish_config_digest();
+        local.log_access_since(&before.deny);
     }
 
     fn replace_config(&self, local: Option<Arc<DenyList>>, config: AgentSpec) {
@@ -96,13 +102,21 @@ impl AgentContext {
         self.pool.denials.reload(local, Some(authorities), |deny| {
             self.pool.config.replace(AgentSpec { deny, ..config });
         });
+        self.publish_config_digest();
+    }
+
+    fn publish_config_digest(&self) {
+        let digest = self.config().config_digest();
+        self.pool.node_metrics.set_config_digest(digest);
     }
 
     /// Limits the tokens in force to those that `files` contain.
     pub fn limit_auth(&self, files: &AuthFiles) {
-        let mut config = AgentSpec::clone(&self.config());
+        let before = self.config();
+        let mut config = AgentSpec::clone(&before);
         if config.limit_auth(files) {
             self.replace_config(None, config);
+            self.config().log_access_since(&before, &[]);
         }
     }
 

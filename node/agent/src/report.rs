@@ -70,6 +70,11 @@ impl AgentReporter {
             state_seconds: Some(state_since.elapsed().as_secs_f64()),
             uptime_seconds: context.started.elapsed().as_secs_f64(),
             config_loads: Some(context.pool.node_metrics.config_loads()),
+            config_digest: context
+                .pool
+                .node_metrics
+                .config_digest()
+                .map(|digest| digest.to_string()),
             problems: self.problems(),
             certificates: context
                 .pool

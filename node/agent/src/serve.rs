@@ -69,7 +69,8 @@ pub(crate) use self::context::ServeContext;
 use self::resume::NewStream;
 use self::revocation::{flow_revoked, stream_revoked};
 use self::targets::{
-    Reached, TargetConnection, connect_flow, connect_target, is_exposed, probe_target,
+    DialledAddress, Reached, TargetConnection, connect_flow, connect_target, is_exposed,
+    probe_target,
 };
 use crate::identity::signer::sso::{self, SsoConnection};
 use crate::identity::signer::{self, Signer};
@@ -127,6 +128,7 @@ async fn stream(
         meter: Some(meter.clone()),
         started: Instant::now(),
         result: None,
+        address: None,
     };
 
     // A draining agent waits for each TCP stream while its `work` guard exists, and may delay new streams here. It does
@@ -137,7 +139,7 @@ async fn stream(
     };
     let connected = tokio::select! {
         biased;
-        connected = connect(&context, dial, protocol) => connected,
+        connected = connect(&context, dial, protocol, &mut access.address) => connected,
         // The user has disconnected.
         () = send.stopped() => return,
     };
@@ -165,6 +167,7 @@ async fn stream(
                 offer,
                 target,
                 peer,
+                address: access.address.take(),
                 started: access.started,
                 work,
             };
@@ -486,7 +489,8 @@ fn is_own_service(context: &ServeContext, target: &Target) -> bool {
         || workload::is_target(&context.develop, target)
 }
 
-/// Authorizes `dial`, and connects to its target within its deadline.
+/// Authorizes `dial`, and connects to its target within its deadline. It sets `dialled` unless the agent itself or a
+/// developer session serves the target.
 ///
 /// If several kinds of destination have the name of a TCP target, the first of these applies: a service that the agent
 /// implements itself, a listener of the embedding application, and a configured, discovered or exposed service.
@@ -494,13 +498,21 @@ async fn connect<'a>(
     context: &'a Arc<ServeContext>,
     dial: &Dial,
     protocol: IpProtocol,
+    dialled: &mut Option<DialledAddress>,
 ) -> Result<Destination<'a>, Refused> {
     let deadline = Duration::from_millis(dial.deadline_ms).min(DEADLINE_MAX);
     let started = Instant::now();
     authorize(context, dial, protocol).await?;
 
     if protocol == IpProtocol::Udp {
-        let target = Box::pin(connect_flow(context, &dial.target, started, deadline)).await?;
+        let target = Box::pin(connect_flow(
+            context,
+            &dial.target,
+            started,
+            deadline,
+            dialled,
+        ))
+        .await?;
         return Ok(Destination::Flow(Box::new(target)));
     }
 
@@ -531,9 +543,15 @@ async fn connect<'a>(
 
     // The ports of sessions and of `mesh share` are reached in ways of their own.
     if dial.is_connect_only() && !is_exposed(context, &dial.target) && !context.share.is_enabled() {
-        return Box::pin(probe_target(context, &dial.target, started, deadline))
-            .await
-            .map(Destination::Socket);
+        return Box::pin(probe_target(
+            context,
+            &dial.target,
+            started,
+            deadline,
+            dialled,
+        ))
+        .await
+        .map(Destination::Socket);
     }
 
     // If the config has workloads, a developer session may serve the target. A probe bypasses the sessions and tests
@@ -541,12 +559,18 @@ async fn connect<'a>(
     if !context.config().sessions.workloads.is_empty()
         && (!dial.is_probe() || is_exposed(context, &dial.target))
     {
-        return Box::pin(split::connect(context, &dial.target, started, deadline))
-            .await
-            .map(Destination::Split);
+        return Box::pin(split::connect(
+            context,
+            &dial.target,
+            started,
+            deadline,
+            dialled,
+        ))
+        .await
+        .map(Destination::Split);
     }
 
-    let socket = connect_target(context, &dial.target, started, deadline)
+    let socket = connect_target(context, &dial.target, started, deadline, dialled)
         .await
         .inspect_err(|refused| context.share.unreachable(refused))?;
     // The agent of `mesh share` observes the connection, and may put an HTTP relay in front of it. In other agents,

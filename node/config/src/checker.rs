@@ -1,6 +1,6 @@
 //! The state of a validation: the merged values, their effective form, and the findings.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -14,10 +14,12 @@ use super::files::ConfigFiles;
 use super::format::Format;
 use super::input::{self, Unreadable};
 use super::origins::{Origin, Origins};
+use super::secret::{Digest, digest_of};
 use super::sections::loaded_files::LoadedFiles;
 use super::sections::renewal::ReplacedCertificates;
 use super::sections::sets::Sets;
 use super::sharing::NamedFiles;
+use super::values::shown_path;
 use crate::api::expiry;
 
 /// The largest file with one entry per line, in bytes: some 30,000 identities.
@@ -48,6 +50,10 @@ pub(super) struct Checker<'a> {
     pub(super) accepts_future: bool,
     /// Whether a node without `state_dir` gets a default one.
     pub(super) has_default_state: bool,
+    /// Whether the settings get a [digest](crate::ConfigDigest).
+    pub(super) has_digest: bool,
+    /// The digests of the files that keys name, by their paths as the effective values have them.
+    pub(super) file_digests: BTreeMap<String, Digest>,
     /// The file of `--config`.
     pub(super) main_file: Option<PathBuf>,
     pub(super) loaded: LoadedFiles,
@@ -84,6 +90,8 @@ impl<'a> Checker<'a> {
             accepts_expired: false,
             accepts_future: false,
             has_default_state: false,
+            has_digest: false,
+            file_digests: BTreeMap::new(),
             main_file: None,
             loaded: LoadedFiles::default(),
             named: NamedFiles::default(),
@@ -345,7 +353,11 @@ impl<'a> Checker<'a> {
             }
         };
         match read {
-            Ok(content) => Some(content),
+            Ok(content) => {
+                let digest = digest_of(content.as_ref());
+                self.file_digests.insert(shown_path(path), digest);
+                Some(content)
+            }
             Err(Unreadable { what, .. })
                 if self.files.may_be_missing() && input::exists(path) != Some(true) =>
             {

@@ -25,7 +25,8 @@
 //! | `schema` | the keys as JSON Schema |
 //! | `show`, `annotate` | the effective configuration, with the origin of each value |
 //! | `reload` | the keys that a reload has changed |
-//! | `plan`, `digests`, `rights` | the effects of a staged config; the digests that peers compare; the form of grants for both |
+//! | `config_digest` | the digest of the effective configuration, by which operators compare nodes |
+//! | `plan`, `digests`, `rights` | the effects of a staged or reloaded config; the digests that peers compare; the form of grants for both |
 //! | `access` | who can reach what: the list of entrances, and the summary that proxies compare |
 //! | `auth_files` | removals from files of tokens and authorities, which need no valid config |
 //! | [`snapshot`], `sharing` | what a source sends to its followers; how a load collects it or includes it |
@@ -59,6 +60,7 @@ pub mod api;
 mod auth_files;
 mod checker;
 pub mod compat;
+mod config_digest;
 mod cores;
 mod declare;
 mod default_state;
@@ -116,6 +118,7 @@ mod tests;
 pub use access::{AccessRules, AccessSummary, Closed, Coverage, Credential, Entrance, Offer, Via};
 pub use auth_files::AuthFiles;
 pub use checker::LINES_FILE_BYTES_MAX;
+pub use config_digest::ConfigDigest;
 pub use cores::DefaultShards;
 pub use default_state::DefaultStateDir;
 pub use deny_list::InvalidDenyEntry;

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 
 use super::Warning;
 use super::checker::Checker;
+use super::config_digest::LoadedDigests;
 use super::cores::DefaultShards;
 use super::errors::{ConfigError, ConfigErrors, Report};
 use super::files::{ConfigFiles, ConfigTexts};
@@ -173,6 +174,7 @@ pub fn load_at_start(sources: &Sources) -> Result<Resolved, ConfigErrors> {
 
 fn follow_host(check: &mut Checker<'_>) {
     check.has_default_state = true;
+    check.has_digest = true;
     check.proxy_shards = || DefaultShards::of_host().count;
     check.memory_limit_bytes = mesh_io::memory::limit_bytes();
 }
@@ -396,6 +398,9 @@ fn check_layers(
         .as_mut()
         .and_then(|spec| spec.transport.apply_variables(&mut check, &sources.env));
     include::check_unread(&mut check);
+    if let Some(spec) = &mut spec {
+        spec.loaded_digests = check.has_digest.then(|| LoadedDigests::of(&check));
+    }
     let (values, mut warnings) = check.finish();
     warnings.extend(report.tolerate_copy().into_iter().map(Warning::from));
     let misspelt = environment::misspelt(&sources.env);

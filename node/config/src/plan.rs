@@ -1,7 +1,9 @@
-//! What a new config would do to a node that runs with the installed one.
+//! What a new config would do to a node that runs with the installed one. After a reload, `audit.rs` logs the same
+//! changes of access.
 
 mod access;
 mod admissions;
+mod audit;
 mod changes;
 mod grants;
 mod site_grants;
@@ -76,11 +78,10 @@ impl ReloadPlan {
         }
     }
 
-    /// Lists the access that clients gain or lose if `new` replaces `old`, whether or not that needs a restart. It names
-    /// each token that begins to work. The text is empty if access stays the same.
+    /// Lists the access that clients gain or lose if `new` replaces `old`, whether or not that needs a restart. The text
+    /// is empty if access stays the same.
     pub fn access_between(old: &ProxySpec, new: &ProxySpec) -> String {
-        let mut changes = access::of_proxy(&[], old, new);
-        changes.extend(access::of_new_token_files(old, new));
+        let changes = access::of_proxy(&[], old, new);
         if changes.is_empty() {
             return String::new();
         }

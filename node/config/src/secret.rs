@@ -165,6 +165,11 @@ impl TokenTable {
         })
     }
 
+    /// Returns a value that is equal for equal tables. It can confirm a guessed token, so it must not be shown.
+    pub(crate) fn content(&self) -> Option<Digest> {
+        self.content
+    }
+
     /// Returns the tokens that both tables have under the same name.
     pub(crate) fn intersection(&self, other: &Self) -> Self {
         let mut by_digest = self.by_digest.clone();

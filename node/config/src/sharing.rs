@@ -387,10 +387,12 @@ impl ProxySpec {
         check.begin_sharing(Some(copy.clone()));
         (check.named.texts, check.named.is_repeated) = (own.named.clone(), true);
         let read = sections::read_access(&mut check, self);
+        let digests = self.loaded_digests.map(|own| own.with_snapshot(&check));
         let Some(read) = read.filter(|_| report.errors.is_empty()) else {
             return Err(report.into_errors());
         };
         combined.take_access(&read);
+        combined.loaded_digests = digests;
         // An embedding program may have set it.
         let before = self.sharing.files.as_deref();
         combined.base.dial_needs_grant |=
@@ -410,5 +412,7 @@ impl ProxySpec {
         self.base.expected_agents.clone_from(&other.expected_agents);
         self.base.dial_needs_grant = other.dial_needs_grant;
         self.base.read_needs_grant = other.read_needs_grant;
+        let digests = self.loaded_digests.zip(other.loaded_digests);
+        self.loaded_digests = digests.map(|(own, other)| own.with_shared_of(other));
     }
 }

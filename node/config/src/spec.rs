@@ -7,6 +7,7 @@ use std::sync::Arc;
 use mesh_proto::ServiceName;
 use mesh_proto::site::SiteTable;
 
+use super::config_digest::LoadedDigests;
 use super::sections::grant::GrantOrigins;
 use super::sections::sets::Sets;
 use super::sections::stored::NodeKeys;
@@ -46,6 +47,8 @@ pub struct NodeSpec<C> {
     pub sessions: SessionsConfig,
     /// The health checks of an agent's services.
     pub checks: BTreeMap<ServiceName, HealthCheck>,
+    /// Only the binary's loads have them, because a program can change its settings after a load.
+    pub loaded_digests: Option<LoadedDigests>,
 }
 
 /// The settings of a node, with the type of its role.
@@ -115,12 +118,13 @@ impl<C> NodeSpec<C> {
             sharing: self.sharing,
             sessions: self.sessions,
             checks: self.checks,
+            loaded_digests: self.loaded_digests,
         };
         (self.base, spec)
     }
 
     /// Reports the keys outside of the role's own sections in which `new` differs, and reverts those that need a
-    /// restart.
+    /// restart. It is the last step of a reload.
     pub(super) fn reload_other_keys(&self, new: &mut Self, report: &mut Reloaded) {
         self.renewal.reload(&mut new.renewal, report);
         self.transport.reload(&mut new.transport, report);
@@ -133,6 +137,8 @@ impl<C> NodeSpec<C> {
         changed.extend((self.sites != new.sites).then(|| "site".to_owned()));
         changed.extend((self.sets != new.sets).then(|| "sets".to_owned()));
         report.add_changed(changed);
+        let digests = new.loaded_digests.zip(self.loaded_digests);
+        new.loaded_digests = digests.map(|(loaded, running)| loaded.applied_to(running, report));
     }
 }
 

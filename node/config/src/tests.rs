@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
 
 mod access;
+mod config_digest;
 mod documents;
 mod every_key;
 mod formats;

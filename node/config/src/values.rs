@@ -3,7 +3,7 @@
 use std::fmt::Display;
 use std::net::{IpAddr, SocketAddr};
 use std::ops::RangeInclusive;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::time::Duration;
 
@@ -215,12 +215,15 @@ pub(super) fn path() -> Setting<PathBuf> {
         }
         check.confine(key, check.resolve(key, text))
     })
-    .shown(|path| {
-        let absolute = std::path::absolute(path)
-            .ok()
-            .filter(|_| !path.starts_with(super::snapshot::COPY_DIR));
-        absolute.as_ref().unwrap_or(path).display().to_string()
-    })
+    .shown(|path| shown_path(path))
+}
+
+/// Returns a path as the effective config has it.
+pub(super) fn shown_path(path: &Path) -> String {
+    let absolute = std::path::absolute(path)
+        .ok()
+        .filter(|_| !path.starts_with(super::snapshot::COPY_DIR));
+    absolute.as_deref().unwrap_or(path).display().to_string()
 }
 
 /// The path of a directory.

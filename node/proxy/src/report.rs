@@ -147,6 +147,11 @@ impl ProxyReporter {
             state_seconds: Some(phase_age.as_secs_f64()),
             uptime_seconds: self.lifecycle.started.elapsed().as_secs_f64(),
             config_loads: Some(self.env.node_metrics.config_loads()),
+            config_digest: self
+                .env
+                .node_metrics
+                .config_digest()
+                .map(|digest| digest.to_string()),
             problems: self.problems_among(&members, &missing),
             certificates: self.env.node_metrics.expiries(self.env.clock.unix_time()),
             proxy: Some(ProxyStatus {

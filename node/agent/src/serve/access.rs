@@ -18,6 +18,8 @@ use mesh_proto::target::IpProtocol;
 use mesh_proto::wire::{Dial, Refused};
 use tokio::time::Instant;
 
+use super::targets::DialledAddress;
+
 /// The line of the access log for one dial.
 ///
 /// The task of the dial creates it before it connects, and sets `result` when the answer is known. If the entry has a
@@ -35,6 +37,8 @@ pub(super) struct AccessEntry<'a> {
     pub(super) started: Instant,
     /// The answer to the dial, or `None` if the dial was cancelled before it had one.
     pub(super) result: Option<Result<(), Refused>>,
+    /// `None` if the agent has dialled no address.
+    pub(super) address: Option<DialledAddress>,
 }
 
 impl Drop for AccessEntry<'_> {
@@ -90,6 +94,7 @@ impl AccessEntry<'_> {
             // Proxies of earlier versions send no trace.
             trace = self.dial.trace.as_ref().map(|trace| tracing::field::display(trace.id())),
             agent_fqdn = %format_args!("{}.{}", self.pool.name, self.pool.cluster),
+            address = self.address.as_ref().map(tracing::field::display),
             // Who has requested the dial, if it is only a test dial of `mesh explain`.
             probe_by = self.dial.probe_by(),
             // The principal's groups.

@@ -35,7 +35,7 @@ use tokio::time::Instant;
 
 pub(super) use self::table::ResumableStreams;
 use self::table::{NewPath, StreamEntry};
-use super::targets::{Reached, TargetConnection, check_connected, timed_out};
+use super::targets::{DialledAddress, Reached, TargetConnection, check_connected, timed_out};
 use super::{DEADLINE_MAX, ServeContext, ServedDial, access, authorize};
 
 const LOG_TARGET: &str = "node::agent::session";
@@ -48,6 +48,8 @@ pub(super) struct NewStream {
     pub(super) target: TargetConnection,
     /// What `target` is connected to. Each request to resume checks that this is still allowed.
     pub(super) peer: Reached,
+    /// The address of `target`, for the access log.
+    pub(super) address: Option<DialledAddress>,
     /// When the dial arrived, for the access log.
     pub(super) started: Instant,
     /// Makes a leaving agent wait for the stream.

@@ -193,6 +193,7 @@ async fn serve(agent: Arc<ServeContext>, service: ServiceName, client: Box<dyn S
         &service,
         Instant::now(),
         CONNECT_TIMEOUT,
+        &mut None,
     ))
     .await
     {

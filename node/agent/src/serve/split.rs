@@ -35,7 +35,7 @@ use mesh_proto::wire::{Protocol, Refused};
 use tokio::time::Instant;
 
 use super::ServeContext;
-use super::targets::{TargetConnection, connect_target};
+use super::targets::{DialledAddress, TargetConnection, connect_target};
 
 /// Connects to `target`, or to the sessions that intercept or expose it. `deadline` counts from `started`.
 pub(super) async fn connect(
@@ -43,6 +43,7 @@ pub(super) async fn connect(
     target: &Target,
     started: Instant,
     deadline: Duration,
+    dialled: &mut Option<DialledAddress>,
 ) -> Result<TargetConnection, Refused> {
     // A target that cannot be intercepted is an exposed port or an ordinary target.
     let Some(service) = SplitService::find(agent, target) else {
@@ -57,13 +58,14 @@ pub(super) async fn connect(
                 Refused::new(Reason::Unreachable, &message)
             });
         }
-        return connect_target(agent, target, started, deadline)
+        return connect_target(agent, target, started, deadline, dialled)
             .await
             .map(Into::into);
     };
 
     if service.is_http && service.is_intercepted() {
         // The relay connects to the original on demand, so that developers get their requests while it is down.
+        *dialled = Some(DialledAddress::Target(service.address.clone()));
         let (socket, client) = pipe::pair();
         return Ok(TargetConnection {
             socket,
@@ -76,7 +78,7 @@ pub(super) async fn connect(
     {
         return match connect_session(&intercept).await? {
             Some(connection) => Ok(connection),
-            None => connect_target(agent, target, started, deadline)
+            None => connect_target(agent, target, started, deadline, dialled)
                 .await
                 .map(Into::into),
         };
@@ -86,7 +88,7 @@ pub(super) async fn connect(
     // passes bytes unchanged until then. During an intercept it closes when it is idle, or hands an HTTP/1 connection
     // over to the relay at its next request. Until it does either, the guard counts it as a connection that bypasses
     // intercepts.
-    let original = connect_target(agent, target, started, deadline).await?;
+    let original = connect_target(agent, target, started, deadline, dialled).await?;
     let guard = agent.develop.intercepts.unsplit(&service.name);
     let (socket, handover) =
         UnsplitSocket::new(original, Arc::new(service.clone()), service.is_http);
@@ -197,8 +199,14 @@ impl Handler for SplitService {
     /// Connects to the original, when the relay needs a new connection to it.
     fn connect(&self) -> BoxFuture<'_, io::Result<Box<dyn Socket>>> {
         Box::pin(async move {
-            let connected =
-                connect_target(&self.agent, &self.address, Instant::now(), CONNECT_TIMEOUT).await;
+            let connected = connect_target(
+                &self.agent,
+                &self.address,
+                Instant::now(),
+                CONNECT_TIMEOUT,
+                &mut None,
+            )
+            .await;
             connected.map_err(|refused| {
                 // Without the refusal's message, because visitors of a site must not learn private addresses.
                 let message = format!(

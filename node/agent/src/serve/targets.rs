@@ -5,6 +5,7 @@
 //! deadline of the dial. `serve.rs` and the HTTP relays call it for new connections. The checks of open streams use it
 //! too, after a reload and at a request to resume.
 
+use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +14,7 @@ use mesh_config::{AgentSpec, ServiceConfig};
 use mesh_develop::kubernetes::port_choices;
 use mesh_develop::remedy::{Installer, Remedy};
 use mesh_io::net::{BoxFuture, Socket};
-use mesh_link::flow::TargetEnd;
+use mesh_link::flow::{FlowAddresses, TargetEnd};
 use mesh_link::targets::Targets;
 use mesh_proto::refusal::Reason;
 use mesh_proto::target::{IpProtocol, Target};
@@ -50,21 +51,55 @@ pub(super) enum Reached {
     Embedded,
 }
 
-/// Connects to a target, within `deadline` from `started`.
+/// The address that the agent has dialled for a target, for the access log.
+#[derive(Debug)]
+pub(super) enum DialledAddress {
+    /// The address of a connection. Until there is one, it is the target, or the address of the service in the config.
+    Target(Target),
+    /// The addresses of a flow. With two, the flow changes to the second one if the first one refuses its packets.
+    Flow(Box<FlowAddresses>),
+}
+
+impl fmt::Display for DialledAddress {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Target(target) => target.fmt(f),
+            Self::Flow(addresses) => addresses.fmt(f),
+        }
+    }
+}
+
+/// Returns the address that `targets` will dial for `target`, unless that is an unknown service.
+fn configured_address(
+    targets: &Targets<'_>,
+    protocol: IpProtocol,
+    target: &Target,
+) -> Option<DialledAddress> {
+    let address = targets.resolve_service(protocol, target).ok()?;
+    Some(DialledAddress::Target(address.clone()))
+}
+
+/// Connects to a target, within `deadline` from `started`. It sets `dialled` also if it fails or is cancelled.
 pub(super) async fn connect_target(
     context: &ServeContext,
     target: &Target,
     started: Instant,
     deadline: Duration,
+    dialled: &mut Option<DialledAddress>,
 ) -> Result<Box<dyn Socket>, Refused> {
     let settings = DialSettings::of_dial(context, IpProtocol::Tcp, target)?;
     let until = started + deadline;
     let targets = settings.targets(context);
-    timeout_at(until, context.share.connect(&targets, target, until))
+    *dialled = configured_address(&targets, IpProtocol::Tcp, target);
+    let socket = timeout_at(until, context.share.connect(&targets, target, until))
         .await
-        .unwrap_or_else(|_| Err(timed_out(target, deadline)))
-        // The target is reset unless forwarding ends in order.
-        .inspect(|socket| socket.set_reset_on_close(true))
+        .unwrap_or_else(|_| Err(timed_out(target, deadline)))?;
+    if let Some(peer) = socket.peer_addr() {
+        *dialled = Some(DialledAddress::Target(Target::Address(peer)));
+    }
+    // The target is reset unless forwarding ends in order.
+    socket.set_reset_on_close(true);
+    Ok(socket)
 }
 
 /// Like [`connect_target`], for a dial that carries no bytes.
@@ -73,10 +108,13 @@ pub(super) async fn probe_target(
     target: &Target,
     started: Instant,
     deadline: Duration,
+    dialled: &mut Option<DialledAddress>,
 ) -> Result<Box<dyn Socket>, Refused> {
     let settings = DialSettings::of_dial(context, IpProtocol::Tcp, target)?;
     let until = started + deadline;
-    timeout_at(until, settings.targets(context).probe(target, until))
+    let targets = settings.targets(context);
+    *dialled = configured_address(&targets, IpProtocol::Tcp, target);
+    timeout_at(until, targets.probe(target, until))
         .await
         .map_err(|_| timed_out(target, deadline))?
         .map_err(Refused::from)
@@ -88,15 +126,16 @@ pub(super) async fn connect_flow(
     target: &Target,
     started: Instant,
     deadline: Duration,
+    dialled: &mut Option<DialledAddress>,
 ) -> Result<TargetEnd, Refused> {
     let settings = DialSettings::of_dial(context, IpProtocol::Udp, target)?;
-    timeout_at(
-        started + deadline,
-        settings.targets(context).connect_flow(target),
-    )
-    .await
-    .map_err(|_| timed_out(target, deadline))?
-    .map_err(Refused::from)
+    let targets = settings.targets(context);
+    *dialled = configured_address(&targets, IpProtocol::Udp, target);
+    let flow = timeout_at(started + deadline, targets.connect_flow(target))
+        .await
+        .map_err(|_| timed_out(target, deadline))??;
+    *dialled = Some(DialledAddress::Flow(Box::new(flow.addresses())));
+    Ok(flow)
 }
 
 /// Checks that an open connection to `target`, which has reached `peer`, would still be allowed. A listener in this

@@ -175,6 +175,10 @@ fn summary(args: &CheckArgs, loaded: Resolved) -> String {
     let mut text = format!("the configuration is good: {identity}\n");
     let warnings = Vec::from_iter(loaded.warnings.iter().map(|it| &it.text));
     let mut object = json!({ "identity": identity, "warnings": warnings });
+    if let Some(digest) = loaded.settings.config_digest() {
+        text += &format!("config digest {digest}\n");
+        object["config_digest"] = json!(digest.to_string());
+    }
     if args.staged.is_some() {
         let sources = args.source.sources();
         let is_absent = sources

@@ -211,6 +211,9 @@ fn details(status: &Status) -> String {
             let _ = writeln!(text, "next renewal at {due}, if a signer runs");
         }
     }
+    if let Some(digest) = &status.config_digest {
+        let _ = writeln!(text, "config digest {digest}");
+    }
     if let Some(proxy) = &status.proxy {
         let _ = writeln!(
             text,

@@ -73,6 +73,10 @@ built_from! {
         /// How often the node has accepted its config, including at its start. Version 0.4.0 does not report it.
         #[serde(skip_serializing_if = "Option::is_none", default)]
         pub config_loads: Option<u64>,
+        /// The digest of the config in force, which `mesh config check` also prints. Embedded nodes and versions up to
+        /// 0.6.0 do not report it.
+        #[serde(skip_serializing_if = "Option::is_none", default)]
+        pub config_digest: Option<String>,
         /// The current problems, the most severe first.
         pub problems: Vec<Problem>,
         /// When the node's certificates expire, by their names in `mesh_cert_expiry_timestamp_seconds`. `node` is the

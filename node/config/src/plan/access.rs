@@ -1,30 +1,29 @@
 //! The clients that gain or lose access. Each kind of rule is compared by itself, so another rule may still admit or
 //! reject a client.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::path::Path;
 
 use mesh_proto::allow::AllowList;
+use mesh_proto::target::Target;
 use serde::Serialize;
 
-use super::admissions::AdmissionChanges;
+use super::admissions::{AdmissionChanges, clients};
 use super::{grants, sites};
 use crate::api::sso::{PERSON_PREFIX, RENAMES_PEOPLE};
 use crate::rights::{listed, texts};
-use crate::{AgentSpec, NodeSpec, ProxySpec, RoleConfig, TokenTable};
+use crate::secret::Digest;
+use crate::{AgentSpec, AuthSpec, DenyList, NodeSpec, ProxySpec, RoleConfig, TokenTable};
 
 /// The starts of the keys that can change access in ways that a plan does not work out.
-const UNEXAMINED_KEYS: [&str; 6] = [
-    "tls.ca",
-    "trust",
-    "service",
-    "workload",
-    "kubernetes",
-    "sso",
-];
+const UNEXAMINED_KEYS: [&str; 5] = ["tls.ca", "trust", "workload", "kubernetes", "sso"];
+
+/// The clients whose dials the grants of a proxy permit.
+const AUTHORIZED_CLIENTS: &str = "authorized clients";
 
 #[derive(Debug, Clone, Copy, Serialize)]
-#[serde(rename_all = "snake_case")]
+#[serde(into = "&str")]
 pub(super) enum AccessEffect {
     Loses,
     Gains,
@@ -33,12 +32,26 @@ pub(super) enum AccessEffect {
 
 #[derive(Debug, Serialize)]
 pub(super) struct AccessChange {
-    effect: AccessEffect,
-    who: String,
-    what: String,
+    pub(super) effect: AccessEffect,
+    pub(super) who: String,
+    pub(super) what: String,
+}
+
+impl From<AccessEffect> for &str {
+    fn from(effect: AccessEffect) -> Self {
+        effect.as_str()
+    }
 }
 
 impl AccessEffect {
+    pub(super) fn as_str(self) -> &'static str {
+        match self {
+            Self::Loses => "loses",
+            Self::Gains => "gains",
+            Self::MayChange => "may_change",
+        }
+    }
+
     pub(super) fn of(self, who: impl Into<String>, what: impl Into<String>) -> AccessChange {
         AccessChange {
             effect: self,
@@ -78,44 +91,64 @@ pub(super) fn of_proxy(keys: &[String], old: &ProxySpec, new: &ProxySpec) -> Vec
     changes.extend(of_allow_list("proxy.allow", &old.allow, &new.allow));
     let mut admissions = AdmissionChanges::of_listeners(old, new);
     sites::compare([old, new], &mut admissions);
+    let of_files = of_token_files(old, new, &admissions);
     changes.extend(of_node(keys, old, new, admissions));
+    changes.extend(of_files);
     changes
 }
 
-/// Names the tokens in the files that only `new` uses. [`of_proxy`] calls their holders only "clients with a token".
-pub(super) fn of_new_token_files(old: &ProxySpec, new: &ProxySpec) -> Vec<AccessChange> {
-    let known = token_files(old);
-    let none = TokenTable::default();
+/// Names the tokens in the files that only one config uses. `admissions` calls their holders "clients with a token",
+/// unless it has compared the file with another one.
+fn of_token_files(
+    old: &ProxySpec,
+    new: &ProxySpec,
+    admissions: &AdmissionChanges,
+) -> Vec<AccessChange> {
+    let compared: BTreeSet<_> = admissions
+        .compared_tokens()
+        .map(TokenTable::content)
+        .collect();
+    let old = token_files(old);
+    let new = token_files(new);
     let mut changes = Vec::new();
-    for (file, tokens) in token_files(new) {
-        let who = listed(
-            tokens
-                .names_beyond(&none)
-                .map(|name| format!("token:{name}")),
-        );
-        if !known.contains_key(&file) && !who.is_empty() {
-            changes.push(
-                AccessEffect::Gains.of(who, format!("the sites and ingresses that use {file}")),
-            );
+    for (effect, with, without) in directions(&old, &new) {
+        let mut files = Vec::new();
+        for (content, tokens) in with {
+            if !tokens.is_empty() && !without.contains_key(content) && !compared.contains(content) {
+                // Without the directory, because a follower's copy has another one than the files of a source.
+                let file = tokens.file().and_then(Path::file_name).unwrap_or_default();
+                let who = listed(tokens.names().map(|name| format!("token:{name}")));
+                files.push((file, who));
+            }
+        }
+        files.sort();
+        for (file, who) in files {
+            let what = match effect {
+                AccessEffect::Loses => format!("authentication with {}", file.display()),
+                AccessEffect::Gains | AccessEffect::MayChange => {
+                    format!("the sites and ingresses that use {}", file.display())
+                }
+            };
+            changes.push(effect.of(who, what));
         }
     }
     changes
 }
 
-/// The keys lack the directory, because a follower's copy has another one than the files of a source.
-fn token_files(spec: &ProxySpec) -> BTreeMap<String, &TokenTable> {
+/// Returns the tokens of all sites and ingresses, by their contents.
+fn token_files(spec: &ProxySpec) -> BTreeMap<Option<Digest>, &TokenTable> {
     let of_ingresses = spec.ingresses.iter().map(|ingress| &ingress.auth);
     let of_sites = spec.sites.iter().filter_map(|site| site.auth.as_ref());
-    let named = of_ingresses.chain(of_sites).filter_map(|auth| {
-        let tokens = auth.tokens()?;
-        let name = tokens.file.as_ref()?.file_name()?;
-        Some((name.to_string_lossy().into_owned(), &**tokens))
-    });
-    named.collect()
+    let tables = of_ingresses.chain(of_sites).filter_map(AuthSpec::tokens);
+    tables.map(|tokens| (tokens.content(), &**tokens)).collect()
 }
 
 pub(super) fn of_agent(keys: &[String], old: &AgentSpec, new: &AgentSpec) -> Vec<AccessChange> {
     let mut changes = of_allow_list("agent.allow", &old.allow, &new.allow);
+    for (effect, with, without) in directions(&service_access(old), &service_access(new)) {
+        let differing = with.difference(without);
+        changes.extend(differing.map(|(who, what)| effect.of(*who, what)));
+    }
     if let Some(key) = old.keys.sso.renaming_key(&new.keys.sso) {
         let what = format!("{key} {RENAMES_PEOPLE}");
         changes.push(AccessEffect::MayChange.of(format!("user:{PERSON_PREFIX}*"), what));
@@ -129,11 +162,40 @@ pub(super) fn of_agent(keys: &[String], old: &AgentSpec, new: &AgentSpec) -> Vec
     changes
 }
 
+/// Returns the clients of each service, and what they reach. A service that moves to another address is thus lost and
+/// gained.
+fn service_access(spec: &AgentSpec) -> BTreeSet<(&'static str, String)> {
+    let mut access = BTreeSet::new();
+    for service in &spec.services {
+        let target = Target::Service(service.name.clone());
+        let target = service.protocol.ip_protocol().to(&target);
+        let what = format!("{target} at {}", service.address);
+        access.insert((AUTHORIZED_CLIENTS, format!("dial {what}")));
+        if let Some(listen) = spec.sessions.listeners.get(&service.name) {
+            access.insert((
+                clients(&AuthSpec::Open),
+                format!("{what}, through {listen}"),
+            ));
+        }
+    }
+    access
+}
+
+pub(super) fn of_deny_list(old: &DenyList, new: &DenyList) -> Vec<AccessChange> {
+    let mut changes = Vec::new();
+    for (effect, with, without) in directions(old, new) {
+        for entry in without.entries.difference(&with.entries) {
+            changes.push(effect.of(entry.to_string(), "connections to this node (tls.deny)"));
+        }
+    }
+    changes
+}
+
 fn of_allow_list(key: &str, old: &AllowList, new: &AllowList) -> Vec<AccessChange> {
     let mut changes = Vec::new();
     for (effect, with, without) in directions(old, new) {
         for rule in texts(&with.0).difference(&texts(&without.0)) {
-            changes.push(effect.of("authorized clients", format!("dial {rule} ({key})")));
+            changes.push(effect.of(AUTHORIZED_CLIENTS, format!("dial {rule} ({key})")));
         }
     }
     changes
@@ -156,10 +218,8 @@ fn of_node<C: RoleConfig>(
                 }
             }
         }
-        for entry in without.deny.entries.difference(&with.deny.entries) {
-            changes.push(effect.of(entry.to_string(), "connections to this node (tls.deny)"));
-        }
     }
+    changes.extend(of_deny_list(&old.deny, &new.deny));
     changes.extend(admissions.into_changes());
     for key in keys {
         if UNEXAMINED_KEYS.iter().any(|start| key.starts_with(*start)) {

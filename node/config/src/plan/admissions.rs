@@ -186,6 +186,12 @@ impl AdmissionChanges {
         }
     }
 
+    /// Returns the files of tokens whose differences [`Self::into_changes`] names.
+    pub(super) fn compared_tokens(&self) -> impl Iterator<Item = &TokenTable> {
+        let pairs = self.token_files.iter().map(|(pair, _)| pair);
+        pairs.flatten().map(Arc::as_ref)
+    }
+
     pub(super) fn into_changes(mut self) -> Vec<AccessChange> {
         for ([old, new], names) in &self.token_files {
             for (effect, with, without) in directions(old, new) {

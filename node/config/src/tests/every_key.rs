@@ -1,10 +1,11 @@
-//! Checks for all declared keys that plans and embedding programs have them.
+//! Checks for all declared keys that plans, digests and embedding programs have them.
 
 #![allow(deprecated, reason = "the released views are tested")]
 
 mod cases;
 
-use self::cases::{Case, cases};
+use self::cases::{Case, cases, sources_of};
+use super::config_digest::load_as_binary;
 use crate::key::Effect;
 use crate::testing::Files;
 use crate::{Extensions, IngressSpec, Loaded, ReloadPlan, RoleBase, SessionsConfig, Settings};
@@ -41,6 +42,32 @@ const LEFT_OUT: [&str; 14] = [
     "agent.namespace",
     "agent.state_dir",
     "proxy.share_acme_keys",
+];
+
+/// The keys whose cases leave the digest of a config as it is: the identity, the node's own addresses and files, the
+/// sources of other keys, and secrets.
+const NOT_IN_DIGEST: [&str; 21] = [
+    "name",
+    "join",
+    "tls.ca",
+    "tls.cert",
+    "tls.key",
+    "tls.deny",
+    "kubernetes.secret",
+    "quic.listen",
+    "quic.advertise",
+    "quic.peer_advertise",
+    "quic.websocket_listen",
+    "admin.listen",
+    "proxy.peers",
+    "proxy.state_dir",
+    "agent.state_dir",
+    "proxy.serve_config",
+    "proxy.follow",
+    "store.url",
+    "ingress.tls.cert",
+    "ingress.tls.key",
+    "sso.web_client_secret_file",
 ];
 
 /// Whether `key` is `outer`, or a key of that table.
@@ -117,6 +144,20 @@ fn a_plan_shows_each_key_with_its_declared_effect() {
             case.new.clone().into_settings(),
         )
     });
+}
+
+#[test]
+fn each_key_changes_the_digest_unless_a_host_has_its_own() {
+    let files = Files::new();
+    let digest =
+        |values: &serde_json::Value| load_as_binary(&sources_of(&files, values)).config_digest();
+    let mut unexpected = cases(&files);
+    unexpected.retain(|case| {
+        (digest(&case.old_values) == digest(&case.new_values))
+            != NOT_IN_DIGEST.contains(&&*case.key)
+    });
+    let keys: Vec<&str> = unexpected.iter().map(|case| &*case.key).collect();
+    assert_eq!(keys, [""; 0]);
 }
 
 /// Returns an error unless both have the same settings, as far as a reload compares them.

@@ -91,6 +91,53 @@ fn a_plan_names_sites_and_tokens_without_secrets() {
 }
 
 #[test]
+fn a_plan_names_the_tokens_of_an_added_or_removed_ingress() {
+    let files = Files::new();
+    let protected = ingress("http", "127.0.0.1:1", TOKENS);
+    assert_eq!(
+        access(&plan(&files, "proxy", "", &protected)),
+        [
+            "gained by clients with a token: ingress 127.0.0.1:1",
+            "gained by token:ci: the sites and ingresses that use tokens.txt",
+        ]
+    );
+    assert_eq!(
+        access(&plan(&files, "proxy", &protected, "")),
+        [
+            "lost by clients with a token: ingress 127.0.0.1:1",
+            "lost by token:ci: authentication with tokens.txt",
+        ]
+    );
+}
+
+#[test]
+fn a_plan_names_the_rules_and_services_of_an_agent() {
+    let files = Files::new();
+    let config = |allow: &str, services: &str| {
+        format!("agent = {{ proxies = 'p1:7443', allow = [{allow}] }}\nservice = [{services}]")
+    };
+    let old = config("'db:1'", "{ name = 'db', address = 'db:1' }");
+    let new = config(
+        "'db:2', 'udp:dns:53'",
+        "{ name = 'db', address = 'db:2', listen = '0.0.0.0:3' }, { name = 'dns', address = 'dns:53', protocol = 'udp' }",
+    );
+    assert_eq!(
+        access(&plan(&files, "agent", &old, &new)),
+        [
+            "lost by authorized clients: dial db:1 (agent.allow)",
+            "gained by authorized clients: dial db:2 (agent.allow)",
+            "gained by authorized clients: dial udp:dns:53 (agent.allow)",
+            "lost by authorized clients: dial service:db at db:1",
+            "gained by authorized clients: dial service:db at db:2",
+            "gained by authorized clients: dial udp:service:dns at dns:53",
+            "gained by clients without authentication: service:db at db:2, through 0.0.0.0:3",
+        ]
+    );
+    let checked = config("'db:1'", "{ name = 'db', address = 'db:1', check = 'tcp' }");
+    assert_eq!(access(&plan(&files, "agent", &old, &checked)), [""; 0]);
+}
+
+#[test]
 fn removing_a_protected_site_opens_it_if_another_covers_it() {
     let files = Files::new();
     for (outer, path) in [("a.test", "/admin"), ("*.test", "/")] {

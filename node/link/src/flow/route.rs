@@ -48,6 +48,17 @@ pub struct FlowAddresses {
     pub(crate) remotes: Vec<SocketAddr>,
 }
 
+impl fmt::Display for FlowAddresses {
+    /// Writes the addresses, with a comma between them.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for (index, remote) in self.remotes.iter().enumerate() {
+            let separator = if index == 0 { "" } else { "," };
+            write!(f, "{separator}{remote}")?;
+        }
+        Ok(())
+    }
+}
+
 /// Checks the addresses of a flow while its packets get no answer. It only ends the flow: the next dial applies the rules.
 pub(crate) struct RouteWatch {
     network: Arc<dyn Network>,

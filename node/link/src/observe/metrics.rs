@@ -18,8 +18,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
 use certs::Credentials;
+use mesh_config::ConfigDigest;
 use mesh_config::api::admin_api::{Expiry, Traffic};
 use mesh_config::api::expiry::Lifetime;
+use mesh_io::changes::Watcher;
+use mesh_io::live::Live;
 use mesh_quic::meter::StreamMetrics;
 #[doc(hidden)]
 pub use mesh_quic::meter::{OnEnd, StreamMeter, StreamTotals};
@@ -112,6 +115,8 @@ pub struct NodeMetrics {
     last_reload_successful: IntGauge,
     last_reload_success: IntGauge,
     config_loads: Arc<AtomicU64>,
+    config_digest: Arc<Live<Option<ConfigDigest>>>,
+    config_info: IntGaugeVec,
     /// Size of the UDP receive buffer that the kernel granted, in bytes.
     pub udp_rcvbuf_bytes: IntGauge,
     transport_connections: IntGaugeVec,
@@ -150,6 +155,8 @@ impl NodeMetrics {
             cert_expiry: catalog::CERT_EXPIRY.register(registry)?,
             next_renewal: Arc::default(),
             config_loads: Arc::default(),
+            config_digest: Arc::new(Live::new(None)),
+            config_info: catalog::CONFIG_INFO.register(registry)?,
             cert_not_before: catalog::CERT_NOT_BEFORE.register(registry)?,
             rtt: catalog::QUIC_RTT_SECONDS.register(registry)?,
             packets_sent: catalog::QUIC_SENT_PACKETS.register(registry)?,
@@ -279,6 +286,29 @@ impl NodeMetrics {
             self.last_reload_success.set(gauge_value(now));
             self.config_loads.fetch_add(1, Ordering::Relaxed);
         }
+    }
+
+    /// Sets the digest of the config in force. The series of the previous one is removed.
+    #[doc(hidden)]
+    pub fn set_config_digest(&self, digest: Option<ConfigDigest>) {
+        let text = digest.map(|digest| digest.to_string());
+        let series = text.iter().map(|text| (text.as_str(), 1)).collect();
+        set_series(&self.config_info, &series);
+        self.config_digest.replace(digest);
+    }
+
+    /// Returns the digest of the config in force.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn config_digest(&self) -> Option<ConfigDigest> {
+        *self.config_digest.now()
+    }
+
+    /// Watches [`Self::config_digest`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn config_digest_changes(&self) -> Watcher {
+        self.config_digest.changes()
     }
 
     /// Returns how often the config has been accepted, including at the start.

@@ -67,6 +67,7 @@ pub struct ProxySettings {
 impl ProxySettings {
     pub(crate) fn new(config: ProxySpec, clock: WallClock, node_metrics: NodeMetrics) -> Arc<Self> {
         node_metrics.reloaded(true, clock.unix_seconds());
+        node_metrics.set_config_digest(config.config_digest());
         export_expiry(&node_metrics, &config.trust);
         let settings = Arc::new(Self {
             name: config.common.name.clone(),
@@ -158,9 +159,11 @@ impl ProxySettings {
         self.grants_replacing_default
             .replace(config.grants_replacing_default());
         let authorities = Authorities::Own(config.common.credentials.clone());
+        let digest = config.config_digest();
         self.denials.reload(loaded, Some(authorities), |deny| {
             self.config.replace(ProxySpec { deny, ..config });
         });
+        self.node_metrics.set_config_digest(digest);
     }
 
     pub(crate) fn set_credentials(&self, credentials: &Arc<Credentials>) {
@@ -184,8 +187,10 @@ impl ProxySettings {
 
     /// Applies a deny list, and nothing else.
     pub fn revoke(&self, deny: &Arc<DenyList>) {
+        let before = self.config();
         self.denials
             .reload(Some(deny.clone()), None, |deny| self.set_deny_list(&deny));
+        deny.log_access_since(&before.deny);
     }
 
     /// Only for the lists that `denials` passes.

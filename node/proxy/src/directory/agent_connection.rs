@@ -19,6 +19,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use mesh_config::ConfigDigest;
 use mesh_config::api::expiry::Lifetime;
 use mesh_link::connections::{ConnectionMap, TrackedConnection};
 use mesh_link::observe::metrics::{GaugeGuard, NodeMetrics};
@@ -88,6 +89,8 @@ pub struct AgentConnection {
     /// The agent has reported that it lost its near proxies, and has failed over to far ones.
     failed_over: AtomicBool,
     problems: Mutex<AgentProblems>,
+    /// The digest of its config, as the agent reported last.
+    config_digest: Mutex<Option<ConfigDigest>>,
     /// The agent's last measurement of the connection, and when it arrived.
     reported_quality: Mutex<Option<(Instant, LinkQuality)>>,
     certificate_lifetime: Mutex<Option<Lifetime>>,
@@ -212,6 +215,14 @@ impl AgentConnection {
     /// Stores the problems that the agent reports. Returns whether they have changed.
     pub(crate) fn set_problems(&self, problems: AgentProblems) -> bool {
         std::mem::replace(&mut *self.problems.lock(), problems) != problems
+    }
+
+    pub(crate) fn config_digest(&self) -> Option<ConfigDigest> {
+        *self.config_digest.lock()
+    }
+
+    pub(crate) fn set_config_digest(&self, digest: Option<ConfigDigest>) {
+        *self.config_digest.lock() = digest;
     }
 
     pub(crate) fn set_reported_quality(&self, quality: LinkQuality) {
@@ -375,6 +386,7 @@ impl AgentConnections {
             connections: Mutex::default(),
             failed_over: AtomicBool::new(false),
             problems: Mutex::default(),
+            config_digest: Mutex::default(),
             reported_quality: Mutex::default(),
             leaving: AtomicBool::new(false),
             unanswered_dials: TaskTracker::new(),

@@ -180,6 +180,12 @@ impl ProxyReporter {
                 .get(name)
                 .map(|it| it.names()),
         };
+        // A new connection has no report yet, but an older one of another process can have another config.
+        let newest_instance = connections.first().map(|connection| connection.instance);
+        let config_digest = connections
+            .iter()
+            .filter(|connection| is_connected && Some(connection.instance) == newest_instance)
+            .find_map(|connection| connection.config_digest());
         let certificate_end = end.as_ref().and_then(|end| end.certificate_end);
         Some(
             AgentFields {
@@ -198,6 +204,7 @@ impl ProxyReporter {
                 desired: counts.map(|(desired, _)| desired),
                 connected: counts.map(|(_, connected)| connected),
                 end: end.as_ref().map(|end| report(end, now)),
+                config_digest: config_digest.map(|digest| digest.to_string()),
                 problems: problems.unwrap_or_default(),
                 last_seen: end.as_ref().map(|end| certs::format_utc(end.last_seen())),
                 last_certificate: certificate_end.map(|not_after| Expiry::new(not_after, now)),

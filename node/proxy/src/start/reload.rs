@@ -118,8 +118,13 @@ impl ProxyReload {
             self.settings.replace(loaded, config);
             ingresses.replace(prepared, &self.settings.config());
         });
+        drop(ingresses);
         if notifies_agents {
             self.membership.notify_agents();
+        }
+        if !reloaded.changed.is_empty() {
+            let config = self.settings.config();
+            config.log_access_since(&before, &reloaded.changed);
         }
         Ok(reloaded)
     }
@@ -129,7 +134,8 @@ impl ProxyReload {
     /// # Errors
     /// When the TLS settings of an ingress cannot be created.
     pub fn limit_auth(&self, files: &AuthFiles) -> Result<(), StartError> {
-        let mut config = ProxySpec::clone(&self.settings.config());
+        let before = self.settings.config();
+        let mut config = ProxySpec::clone(&before);
         if !config.limit_auth(files) {
             return Ok(());
         }
@@ -139,6 +145,8 @@ impl ProxyReload {
             self.settings.replace_config(None, config);
             ingresses.replace(prepared, &self.settings.config());
         });
+        drop(ingresses);
+        self.settings.config().log_access_since(&before, &[]);
         Ok(())
     }
 }

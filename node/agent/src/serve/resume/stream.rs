@@ -40,6 +40,7 @@ use super::{LOG_TARGET, NewStream};
 use crate::serve::ServeContext;
 use crate::serve::access::AccessEntry;
 use crate::serve::revocation::stream_revoked;
+use crate::serve::targets::DialledAddress;
 
 /// How long a request to move may stay unread while the proxy drains.
 ///
@@ -94,6 +95,7 @@ pub(super) fn spawn(
         first_proxy: connection.proxy.clone(),
         connection: Some(connection),
         pending_move: None,
+        address: new.address,
         started: new.started,
         resumptions: 0,
         was_found: false,
@@ -160,6 +162,7 @@ struct ServedStream {
     pending_move: Option<(Instant, u64)>,
     /// The proxy from which the dial arrived, for the access log.
     first_proxy: NodeName,
+    address: Option<DialledAddress>,
     started: Instant,
     /// The number of paths after the first one.
     resumptions: u64,
@@ -368,6 +371,7 @@ impl Drop for ServedStream {
             meter: None,
             started: self.started,
             result: Some(Ok(())),
+            address: self.address.take(),
         };
         let totals = StreamTotals {
             sent_bytes: self.relay.stream().read_bytes(),

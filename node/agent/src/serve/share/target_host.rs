@@ -87,10 +87,16 @@ impl HostRelay {
 impl Handler for HostRelay {
     fn connect(&self) -> BoxFuture<'_, io::Result<Box<dyn Socket>>> {
         Box::pin(async move {
-            connect_target(&self.agent, &self.target, Instant::now(), CONNECT_TIMEOUT)
-                .await
-                .inspect_err(|refused| self.agent.share.unreachable(refused))
-                .map_err(|refused| io::Error::other(refused.message))
+            connect_target(
+                &self.agent,
+                &self.target,
+                Instant::now(),
+                CONNECT_TIMEOUT,
+                &mut None,
+            )
+            .await
+            .inspect_err(|refused| self.agent.share.unreachable(refused))
+            .map_err(|refused| io::Error::other(refused.message))
         })
     }
 

@@ -56,6 +56,7 @@ fn proxies_text(mesh: &MeshStatus) -> String {
             proxy.state.clone(),
             or_dash(proxy.state_seconds.map(span)),
             proxy.version.clone(),
+            or_dash(proxy.config_digest.as_ref()),
             proxy.problems.to_string(),
             proxy.agents.to_string(),
             proxy.streams.to_string(),
@@ -65,7 +66,7 @@ fn proxies_text(mesh: &MeshStatus) -> String {
         (tone, row)
     });
     let missing = mesh.coverage.missing.iter().map(|missing| {
-        let mut row = ["-"; 9];
+        let mut row = ["-"; 10];
         (row[0], row[1]) = (missing.proxy.as_str(), "missing");
         (Tone::Warning, row.map(str::to_owned))
     });
@@ -74,6 +75,7 @@ fn proxies_text(mesh: &MeshStatus) -> String {
         "STATE",
         "FOR",
         "VERSION",
+        "CONFIG",
         "PROBLEMS",
         "AGENTS",
         "STREAMS",

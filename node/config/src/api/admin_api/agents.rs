@@ -78,6 +78,10 @@ built_from! {
         /// The host name that an enrolled agent reports to the queried proxy. It is not verified.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         pub host: Option<String>,
+        /// The digest of a connected agent's config, as in its own status. It is absent if the agent or its proxies have
+        /// version 0.6.0 or an earlier one.
+        #[serde(skip_serializing_if = "Option::is_none", default)]
+        pub config_digest: Option<String>,
         /// The kinds of the problems that the agent reports, such as `config`, or reported last if it is gone.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         pub problems: Vec<String>,

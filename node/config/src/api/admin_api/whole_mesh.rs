@@ -82,6 +82,9 @@ pub struct ProxySummary {
     pub state_seconds: Option<f64>,
     /// The version of the program.
     pub version: String,
+    /// The digest of its config, as in its own status.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub config_digest: Option<String>,
     /// The time since the proxy started.
     pub uptime_seconds: f64,
     /// The number of its problems.

@@ -169,6 +169,9 @@ pub(super) struct Case {
     pub(super) declared: &'static Key,
     pub(super) old: Loaded,
     pub(super) new: Loaded,
+    /// The two configs as they were written.
+    pub(super) old_values: Value,
+    pub(super) new_values: Value,
 }
 
 /// Returns a case for each key, and panics if a key has none.
@@ -188,7 +191,8 @@ pub(super) fn cases(files: &Files) -> Vec<Case> {
     // Its default is its only valid value, so it cannot change.
     keys.retain(|(key, _)| key != "proxy.end_revoked");
     for (key, declared) in keys {
-        if cfg!(feature = "kubernetes") || !key.starts_with("kubernetes.") {
+        let needs_kubernetes = key.starts_with("kubernetes.") || key == "workload.extra_kinds";
+        if cfg!(feature = "kubernetes") || !needs_kubernetes {
             match find_case(files, &bases, &key, declared) {
                 Ok(case) => cases.push(case),
                 Err(errors) => missing.push(format!("{key}\n{errors}")),
@@ -238,6 +242,8 @@ fn find_case(
                         declared,
                         old,
                         new,
+                        old_values: base.clone(),
+                        new_values: changed,
                     });
                 }
                 Ok(_) => {}
@@ -291,13 +297,17 @@ fn merge(base: &mut Value, change: Value) {
     }
 }
 
-fn load_value(files: &Files, config: &Value) -> Result<Loaded, String> {
+/// Writes a config into the directory of `files`.
+pub(super) fn sources_of(files: &Files, config: &Value) -> Sources {
     files.write("node.toml", &toml::to_string(config).unwrap());
-    let sources = Sources {
+    Sources {
         file: Some(files.0.path().join("node.toml")),
         ..Sources::default()
-    };
-    load(&sources).map_err(|errors| errors.to_string())
+    }
+}
+
+fn load_value(files: &Files, config: &Value) -> Result<Loaded, String> {
+    load(&sources_of(files, config)).map_err(|errors| errors.to_string())
 }
 
 fn write_files(files: &Files) {

@@ -39,6 +39,13 @@ metrics! {
         "Lines of the log that were dropped because standard error was not read.",
     );
 
+    /// Always 1. The label is the [digest](../operate/running.md#find-nodes-with-another-config) of the config in force.
+    CONFIG_INFO: IntGaugeVec = Declaration::new(
+        "mesh_config_info",
+        "Always 1; the label is the digest of the config in force.",
+    )
+    .labels(&[Label::open("digest")]);
+
     /// 1 if the config was valid when the node last read it.
     CONFIG_LAST_RELOAD_SUCCESSFUL: IntGauge = Declaration::new(
         "mesh_config_last_reload_successful",

@@ -13,6 +13,7 @@
 
 use std::time::Duration;
 
+use mesh_config::ConfigDigest;
 use mesh_io::tasks::Tasks;
 use mesh_link::quic::frames::FrameError;
 use mesh_link::quic::{Connection, ReadError, SendStream};
@@ -204,6 +205,7 @@ impl AgentServer {
             Ok(AgentFrame::Connections(connections)) => {
                 connection.set_connections(connections.desired, connections.connected);
                 connection.set_failed_over(connections.has_failed_over());
+                connection.set_config_digest(connections.config_digest().map(ConfigDigest));
                 if connection.set_problems(connections.problems()) {
                     self.directory.problem_changes.notify();
                 }

@@ -215,6 +215,7 @@ fn merge(known: &mut Agent, other: Agent) {
     if known.desired.is_none() {
         (known.desired, known.connected) = (other.desired, other.connected);
     }
+    known.config_digest = known.config_digest.take().or(other.config_digest);
     known.host = known.host.take().or(other.host);
     if known.state != AgentState::Gone {
         (known.end, known.last_seen, known.last_certificate) = (None, None, None);

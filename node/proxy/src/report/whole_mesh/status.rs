@@ -72,6 +72,7 @@ impl ProxyReporter {
                 state: status.state.clone(),
                 state_seconds: status.state_seconds,
                 version: status.version.clone(),
+                config_digest: status.config_digest.clone(),
                 uptime_seconds: status.uptime_seconds,
                 problems: status.problems.len(),
                 agents: status.proxy.as_ref().map_or(0, |proxy| proxy.agents),
