@@ -92,6 +92,7 @@ impl AgentReporter {
                         .filter(|proxy| proxy.quic.transport() == PacketTransport::WebSocket)
                         .count(),
                     udp_blocked: context.pool.transports.is_udp_blocked(),
+                    addresses_untested: mesh_pool::address_check::is_untested(&context.pool),
                     streams: context.pool.node_metrics.streams_open(),
                     proxies: connections.iter().map(|proxy| proxy.report()).collect(),
                     intercepts: context.develop.intercepts.reports(),

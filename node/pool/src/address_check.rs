@@ -12,6 +12,7 @@
 //! - the agent has connected at a cached address, from an earlier connection or DNS lookup, which a restart would lose.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use mesh_config::AgentSpec;
@@ -47,6 +48,8 @@ pub(super) struct AddressEvidence {
     proxies: Mutex<Vec<NodeName>>,
     /// Notified for each new connection, and when a proxy has left. It wakes [`run`].
     changes: Changes,
+    /// The last version of the config for which [`run`] has discarded the evidence that no longer counts.
+    config_version: AtomicU64,
 }
 
 impl AddressEvidence {
@@ -90,6 +93,14 @@ impl AddressEvidence {
     }
 }
 
+/// Whether no proxy has answered yet at an address of the current config. Until one has, the absence of the problem
+/// proves nothing.
+pub fn is_untested(context: &PoolContext) -> bool {
+    let evidence = &context.address_evidence;
+    evidence.config_version.load(Ordering::Acquire) != context.config.version()
+        || evidence.proxies.lock().is_empty()
+}
+
 /// Runs a check whenever no evidence is left, and ends the problem when there is some again. Never completes.
 ///
 /// `config` is the config with which the agent started, so that a reload before the first poll is noticed too.
@@ -99,12 +110,14 @@ pub async fn run(context: Arc<PoolContext>, mut config: Arc<AgentSpec>) {
     let mut events = evidence.changes.watch();
     let mut check = None;
     loop {
+        let version = context.config.version();
         let before = std::mem::replace(&mut config, context.config());
         let is_reload = !Arc::ptr_eq(&before, &config);
         if is_reload && may_lose_proxies(&before, &config) {
             evidence.proxies.lock().clear();
         }
         drop(before);
+        evidence.config_version.store(version, Ordering::Release);
 
         // Before the first connection, the pool itself dials the configured addresses and reports their failure. The
         // version counts notifications, and the first one is for that connection.

@@ -1,6 +1,6 @@
 //! An agent reports a config with which it could not connect again.
 
-use anyhow::bail;
+use anyhow::{Context as _, bail};
 use mesh_harness::Result;
 use mesh_harness::sim::{Answer, NodeId, World, run};
 use node::config::NodeConfig;
@@ -9,12 +9,17 @@ use crate::agents::support::{SECOND, listed};
 
 const COUNT: &str = r#"mesh_proxy_agent_problems{kind="proxy_addresses"}"#;
 
-async fn configure(world: &mut World, agent: NodeId, addresses: &[&str]) -> Result {
+fn reload(world: &mut World, agent: NodeId, addresses: &[&str]) -> Result {
     let NodeConfig::Agent(config) = world.config(agent) else {
         bail!("not an agent");
     };
     config.proxies = addresses.iter().map(|it| (*it).to_owned()).collect();
     world.reload(agent)?;
+    Ok(())
+}
+
+async fn configure(world: &mut World, agent: NodeId, addresses: &[&str]) -> Result {
+    reload(world, agent, addresses)?;
     world.run_for(30 * SECOND).await;
     Ok(())
 }
@@ -44,6 +49,35 @@ fn a_wrong_address_is_reported_while_it_lasts() -> Result {
             world.run_for(10 * SECOND).await;
             assert_eq!(listed(world, proxy, "a-1")?.problems, ["proxy_addresses"]);
             assert_eq!(world.metrics(proxy)?.get(COUNT)?, 0.0);
+            Ok(())
+        },
+    )
+}
+
+/// A deployment tool must not take the time before the first test for a success.
+#[test]
+fn a_changed_address_is_untested_until_a_proxy_answers_there() -> Result {
+    run(
+        "a_changed_address_is_untested_until_a_proxy_answers_there",
+        async |world| {
+            let proxy = world.start_proxies(1).await?[0];
+            let agent = world.start_agents(1).await?[0];
+            let is_untested = |world: &World| -> Result<bool> {
+                let running = world.bound(agent)?.agent().context("no agent")?;
+                let status = running.reporter().status();
+                Ok(status.agent.context("not an agent")?.addresses_untested)
+            };
+            world.run_for(5 * SECOND).await;
+            assert!(!is_untested(world)?);
+
+            reload(world, agent, &["misspelled.test:7443"])?;
+            assert!(is_untested(world)?);
+            world.run_for(30 * SECOND).await;
+            assert!(is_untested(world)?);
+
+            let right = world.quic_addr(proxy).to_string();
+            configure(world, agent, &[&right]).await?;
+            assert!(!is_untested(world)?);
             Ok(())
         },
     )

@@ -180,6 +180,10 @@ built_from! {
         /// Whether proxies answer over WebSocket, but not over UDP.
         #[serde(default)]
         pub udp_blocked: bool,
+        /// Whether no proxy has answered yet at an address in `agent.proxies`, as after a change of that key. The agent
+        /// tests them, and reports the problem `proxy_addresses` if none works.
+        #[serde(default)]
+        pub addresses_untested: bool,
         /// The number of open streams.
         pub streams: i64,
         /// The agent's connections, sorted by the name of the proxy.
