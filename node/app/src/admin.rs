@@ -55,6 +55,7 @@ pub(crate) use self::page::routes as page;
 pub(crate) use self::rebind::ListenerControl;
 use self::rebind::{AdminSettings, BoundListener};
 pub(crate) use self::state::{ApiState, Node};
+use crate::reload::RoleHandle;
 
 const LOG_TARGET: &str = "node::admin";
 
@@ -289,8 +290,13 @@ impl Listeners {
         runtime: &Handle,
         open: OpenRoutes,
         api: impl Fn() -> Router + Send + Sync + 'static,
+        node: &RoleHandle,
         stop: &CancellationToken,
     ) {
+        let report_as = |key: &'static str| {
+            let node = node.clone();
+            move |error: Option<&str>| node.last_reload().set_listener_error(key, error)
+        };
         let api = Arc::new(api);
         if let Some((socket, path)) = self.default_socket {
             let api = api.clone();
@@ -298,6 +304,7 @@ impl Listeners {
                 Some(socket),
                 move |listen| Ok(rebind_default_socket(&path, listen.as_ref())),
                 move |socket, stop| Box::pin(serve::serve(socket, protect_socket(api()), stop)),
+                |_| (),
                 stop.clone(),
             );
             tasks.spawn_on(served, runtime);
@@ -306,6 +313,7 @@ impl Listeners {
             self.metrics,
             |config| bind_metrics(config.as_ref()),
             move |listener, stop| Box::pin(serve::serve(listener.0, open.metrics.clone(), stop)),
+            report_as("metrics.listen"),
             stop.clone(),
         );
         tasks.spawn_on(metrics, runtime);
@@ -313,6 +321,7 @@ impl Listeners {
             self.admin,
             bind_admin,
             move |listener, stop| Box::pin(listener.serve(open.admin.clone().merge(api()), stop)),
+            report_as("admin.listen"),
             stop.clone(),
         );
         tasks.spawn_on(admin, runtime);

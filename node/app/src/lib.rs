@@ -264,6 +264,7 @@ pub async fn start_with_socket(
         &runtimes.admin,
         admin::OpenRoutes::new(&registry, &readiness, &node),
         routes,
+        &reload::RoleHandle::of(&role),
         &stop_servers,
     );
     Ok(Bound {

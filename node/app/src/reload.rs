@@ -91,10 +91,7 @@ impl Bound {
     #[doc(hidden)]
     pub fn reload_handle(&self) -> ReloadHandle {
         ReloadHandle {
-            role: match &self.role {
-                Role::Proxy(proxy) => RoleHandle::Proxy(Box::new(proxy.reload_handle())),
-                Role::Agent(agent) => RoleHandle::Agent(agent.shared()),
-            },
+            role: RoleHandle::of(&self.role),
             listeners: self.listeners.clone(),
             log: self.log.clone(),
             config_text: self.config_text.clone(),
@@ -113,10 +110,26 @@ pub struct ReloadHandle {
     change_check: LiveChangeCheck,
 }
 
-#[derive(Debug)]
-enum RoleHandle {
-    Proxy(Box<mesh_proxy::ProxyReload>),
+#[derive(Debug, Clone)]
+pub(crate) enum RoleHandle {
+    Proxy(Arc<mesh_proxy::ProxyReload>),
     Agent(Arc<mesh_agent::AgentContext>),
+}
+
+impl RoleHandle {
+    pub(crate) fn of(role: &Role) -> Self {
+        match role {
+            Role::Proxy(proxy) => Self::Proxy(Arc::new(proxy.reload_handle())),
+            Role::Agent(agent) => Self::Agent(agent.shared()),
+        }
+    }
+
+    pub(crate) fn last_reload(&self) -> &LastReload {
+        match self {
+            Self::Proxy(proxy) => &proxy.settings.last_reload,
+            Self::Agent(agent) => &agent.last_reload,
+        }
+    }
 }
 
 impl ReloadHandle {
@@ -182,10 +195,7 @@ impl ReloadHandle {
     }
 
     pub fn last_reload(&self) -> &LastReload {
-        match &self.role {
-            RoleHandle::Proxy(proxy) => &proxy.settings.last_reload,
-            RoleHandle::Agent(agent) => &agent.last_reload,
-        }
+        self.role.last_reload()
     }
 
     pub fn renewals(&self) -> &RenewalHistory {

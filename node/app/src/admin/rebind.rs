@@ -114,12 +114,13 @@ impl<S: Send + Sync + 'static> Rebinding<S> {
     }
 
     /// Serves `listener` and its successors until `stop` is cancelled. `bind` returns `None` if the settings have no
-    /// listener.
+    /// listener. `report` gets the error of each later attempt to bind, or `None` after a success.
     pub(super) fn run<L: BoundListener>(
         self: Arc<Self>,
         mut listener: Option<L>,
         bind: impl Fn(&S) -> Result<Option<L>, AdminError> + Send + 'static,
         serve: impl Fn(L, CancellationToken) -> BoxFuture<'static, ()> + Send + 'static,
+        report: impl Fn(Option<&str>) + Send + 'static,
         stop: CancellationToken,
     ) -> BoxFuture<'static, ()> {
         let mut changes = self.settings.changes();
@@ -146,6 +147,7 @@ impl<S: Send + Sync + 'static> Rebinding<S> {
                 let is_retry = !is_changed;
                 let bound = bind(&self.settings.now());
                 has_failed = bound.is_err();
+                report(bound.as_ref().err().map(ToString::to_string).as_deref());
                 match bound {
                     Ok(bound) => listener = bound,
                     Err(_) if is_retry => {}

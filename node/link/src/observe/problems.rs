@@ -150,6 +150,8 @@ pub struct LastReload {
     needs_restart: Live<Vec<String>>,
     /// The files that were still being written.
     unsettled: Live<Vec<String>>,
+    /// For each key whose new address cannot be bound, the error.
+    closed_listeners: Live<BTreeMap<&'static str, String>>,
 }
 
 impl Default for LastReload {
@@ -159,6 +161,7 @@ impl Default for LastReload {
             rejection: Live::new(None),
             needs_restart: Live::new(Vec::new()),
             unsettled: Live::new(Vec::new()),
+            closed_listeners: Live::new(BTreeMap::new()),
         }
     }
 }
@@ -195,6 +198,16 @@ impl LastReload {
         self.unsettled.replace(files);
     }
 
+    /// Stores why the listener of `key` has not followed a reload, or that it has.
+    pub fn set_listener_error(&self, key: &'static str, error: Option<&str>) {
+        self.closed_listeners.edit(|errors| {
+            match error {
+                Some(error) => errors.insert(key, error.to_owned()),
+                None => errors.remove(key),
+            };
+        });
+    }
+
     /// The reasons why the node does not run with the config in its files, or cannot use its files.
     pub fn problems(&self) -> Vec<Problem> {
         let rejected = self.rejection.now();
@@ -208,7 +221,16 @@ impl LastReload {
             )
         });
         let delayed = reload_delayed(&self.unsettled.now());
-        [overdue_files(), rejected, delayed, restart]
+        let errors = self.closed_listeners.now();
+        let errors: Vec<_> = errors.values().collect();
+        let closed = listed(&errors).map(|errors| {
+            Problem::new(
+                KnownKind::Config,
+                format!("a listener is closed, and the next start would fail: {errors}"),
+                "free the address, or change the key".into(),
+            )
+        });
+        [overdue_files(), rejected, closed, delayed, restart]
             .into_iter()
             .flatten()
             .collect()

@@ -46,8 +46,8 @@ labels! {
 }
 
 kinds! {
-    /// The node rejected a changed config or a file that it names, and keeps the previous one. Or an agent has
-    /// [started despite an error](config.md#errors-at-the-start-of-an-agent).
+    /// The node rejected a changed config or a file that it names, and keeps the previous one. Or it cannot bind a
+    /// changed `admin.listen` or `metrics.listen`. Or an agent has [started despite an error](config.md#errors-at-the-start-of-an-agent).
     Config = "config", Both;
     /// The node cannot read the file of `tls.deny`, and keeps the previous list.
     DenyList = "deny_list", Both;
