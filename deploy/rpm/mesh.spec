@@ -8,7 +8,7 @@ AutoReqProv: no
 Requires(pre): /usr/bin/ln
 Requires(post): /usr/bin/systemd-sysusers, /usr/bin/cmp
 # For mesh-upgrade. Debian always has these programs.
-Requires: /usr/bin/cmp, /usr/bin/grep, /usr/bin/xargs
+Requires: /usr/bin/cmp, /usr/bin/find, /usr/bin/flock, /usr/bin/grep, /usr/bin/xargs
 Recommends: ca-certificates
 Suggests: nftables, passt
 

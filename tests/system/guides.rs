@@ -36,6 +36,7 @@ macro_rules! pages {
 pages! {
     first_use_and_200_days: "tests/guides/first-use.md",
     first_week: "tests/guides/first-week.md",
+    undo: "tests/guides/undo.md",
     fleet: "docs/start/fleet.md",
     production: "docs/start/production.md",
     access: "docs/guides/access.md",
@@ -78,6 +79,12 @@ fn every_guide_has_a_test() -> Result {
 #[cfg_attr(not(feature = "full-depth"), ignore = "takes minutes")]
 fn ansible() -> Result {
     follow("tests/guides/ansible.md")
+}
+
+#[test]
+#[cfg_attr(not(feature = "full-depth"), ignore = "takes minutes")]
+fn ansible_takes_over_a_fleet() -> Result {
+    follow("tests/guides/ansible-takeover.md")
 }
 
 #[test]

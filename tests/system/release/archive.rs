@@ -29,7 +29,11 @@ fn archive_installs_without_the_repository() -> Result {
     machine.must("deploy/install ./mesh")?;
     machine.must("cmp mesh /usr/bin/mesh && systemctl cat mesh@a1 mesh-signer")?;
     machine.must("test -s docs/start/production.md")?;
-    for file in ["prometheus/alerts.yml", "grafana/mesh.json"] {
+    for file in [
+        "prometheus/alerts.yml",
+        "grafana/mesh.json",
+        "ansible/mesh.yml",
+    ] {
         machine.must(&format!("cmp deploy/{file} /usr/share/mesh/{file}"))?;
     }
     let rules = fs::read_to_string(archive.path().join("deploy/prometheus/alerts.yml"))?;

@@ -57,6 +57,7 @@ fn package_in_a_fresh_root_runs_the_first_real_use() -> Result {
         "usr/share/bash-completion/completions/mesh",
         "usr/share/doc/mesh/copyright",
         "usr/share/man/man1/mesh-certs-bundle.1.gz",
+        "usr/share/mesh/ansible/mesh.yml",
         "usr/share/mesh/grafana/mesh.json",
         "usr/share/mesh/prometheus/alerts.yml",
     ] {

@@ -1,7 +1,6 @@
-# Prometheus notices changes of these files by itself. Its own config stays the operator's.
+# Prometheus notices changes of this file by itself. Its own config stays the operator's.
 - name: Write the targets of Prometheus
   ansible.builtin.template:
     src: targets.json.j2
-    dest: /etc/prometheus/mesh-{{ item }}.json
+    dest: /etc/prometheus/mesh-proxies.json
     mode: "0644"
-  loop: [proxies, agents]

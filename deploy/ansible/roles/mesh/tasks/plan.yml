@@ -1,0 +1,51 @@
+- name: Check the keys and files of this host
+  ansible.builtin.assert:
+    quiet: true
+    that:
+      - mesh_settings.keys() | select('in', ['join', 'include', 'admin', 'reload_on']) | list == []
+      - mesh_settings.tls.deny is undefined
+      - mesh_files.keys() | reject('match', '^[\\w][\\w.@-]*$') | list == []
+      - mesh_files.keys() | select('search', '[.](toml|yaml|agents|files|new-key|next|current)$') | list == []
+    fail_msg: >-
+      The inventory must not set join, include, tls.deny, admin or reload_on, on which the role relies. The keys of
+      mesh_files are names without a directory, and do not end in .toml, .yaml, .agents, .files, .new-key, .next or .current.
+
+# Only the new binary can judge the config.
+- name: Lend the host the package for --check
+  ansible.builtin.copy:
+    src: "{{ mesh_package_source }}"
+    dest: "{{ mesh_lent_package_file }}"
+    mode: "0644"
+  check_mode: false
+  diff: false
+  changed_when: false
+  when: mesh_lends_package
+
+- name: Check the config, and list the changes
+  mesh_node:
+    name: "{{ mesh_node }}"
+    role: "{{ mesh_role }}"
+    settings: "{{ mesh_settings_text }}"
+    files: "{{ mesh_files }}"
+    expected_agents: "{{ mesh_expected_agents }}"
+    has_low_port: "{{ mesh_settings | mesh_has_low_port }}"
+    package: "{{ mesh_lent_package_file if mesh_lends_package else mesh_package_file }}"
+    removes_package: "{{ mesh_lends_package }}"
+  check_mode: true
+  register: mesh_plan
+
+- name: Note that the node runs
+  ansible.builtin.set_fact:
+    mesh_is_running: true
+  when: mesh_plan.is_running
+
+- name: Install a package that has the installed binary
+  ansible.builtin.include_tasks: package.yml
+  when: mesh_gets_package | bool and not mesh_plan.replaces_binary and not ansible_check_mode
+
+- name: Select the nodes to change
+  ansible.builtin.group_by:
+    key: "{{ 'mesh_running' if mesh_plan.is_running else 'mesh_stopped' }}"
+    parents: mesh_changing
+  changed_when: false
+  when: mesh_plan is changed and not ansible_check_mode

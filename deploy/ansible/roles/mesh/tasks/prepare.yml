@@ -1,0 +1,63 @@
+# Changes no running node, apart from the revocations. It leaves the nodes that differ from the inventory in the group
+# mesh_changing.
+- name: Check the inventory
+  ansible.builtin.assert:
+    quiet: true
+    that: mesh_mistakes == []
+    fail_msg: "{{ mesh_mistakes | join(' ') }}"
+  vars:
+    mesh_names: >-
+      {{ (mesh_proxy_hosts + mesh_agent_hosts + mesh_removed_proxy_hosts + mesh_removed_agent_hosts) | mesh_node_names(hostvars)
+       + ['signer'] * mesh_signer_hosts | length }}
+    mesh_mistakes: >-
+      {{ ['Set mesh_address.'] * (mesh_address | length == 0)
+       + ['Make each host either a proxy or an agent, and give each node its own name, also among the removed hosts. There can be one
+           signer, whose name is `signer`.'] * (mesh_names | unique | length != mesh_names | length)
+       + mesh_names | reject('match', '^[a-z]([a-z0-9-]*[a-z0-9])?$')
+         | map('regex_replace', '$', ' is no name for a node: set mesh_name to a DNS label in lower case that begins with a letter.') | list
+       + ['The signer has the CA key, so it must not be on the host of a proxy.'] * (mesh_signer_hosts | intersect(mesh_proxy_hosts) | length > 0)
+       + ['Replace the group mesh_scraped_agents with metrics.discovery.'] * (groups.mesh_scraped_agents | default([]) | length > 0) }}
+  run_once: true
+
+# First, so that no other failure delays a revocation.
+- name: Revoke
+  mesh_revoke:
+    name: "{{ mesh_node }}"
+    entries: "{{ mesh_own_revoked }}"
+  register: mesh_revocation
+  when: mesh_is_node
+
+- name: Set up the balancer
+  ansible.builtin.include_tasks: balancer.yml
+  when: "'mesh_balancers' in group_names"
+
+- name: Copy the package
+  ansible.builtin.copy:
+    src: "{{ mesh_package_source }}"
+    dest: "{{ mesh_package_file }}"
+    mode: "0644"
+  diff: false
+  register: mesh_package_copy
+  when: mesh_gets_package | bool
+
+- name: Set up a host on which nothing depends on the binary yet
+  when:
+    - mesh_gets_package | bool and not ansible_check_mode
+    - (not mesh_revocation.has_program if mesh_is_node else 'mesh_signers' not in group_names)
+  block:
+    - name: Install the package
+      ansible.builtin.include_tasks: package.yml
+
+    - name: Revoke on the new host
+      mesh_revoke:
+        name: "{{ mesh_node }}"
+        entries: "{{ mesh_own_revoked }}"
+      when: mesh_is_node
+
+- name: Compare the node with the inventory
+  ansible.builtin.include_tasks: plan.yml
+  when: mesh_is_node
+
+- name: Set up Prometheus
+  ansible.builtin.include_tasks: monitor.yml
+  when: "'mesh_monitors' in group_names"
