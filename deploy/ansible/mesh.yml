@@ -42,8 +42,22 @@
         name: mesh
         tasks_from: retire
 
+# Apart from the other changes, so that a mere renewal is not their canary.
+- name: Renew the certificates of agents
+  hosts: "mesh_agents:{{ '&mesh_renewing' if 'mesh_renewing' in groups else '!all' }}"
+  become: true
+  gather_facts: false
+  strategy: linear
+  max_fail_percentage: 0
+  serial: [1, 5, 20%]
+  tasks:
+    - name: Change
+      ansible.builtin.import_role:
+        name: mesh
+        tasks_from: change
+
 - name: Change the agents, first a canary and then batches
-  hosts: "mesh_agents:{{ '&mesh_changing' if 'mesh_changing' in groups else '!all' }}"
+  hosts: "mesh_agents:{{ '&mesh_changing' if 'mesh_changing' in groups else '!all' }}{{ ':!mesh_renewing' if 'mesh_renewing' in groups else '' }}"
   become: true
   gather_facts: false
   strategy: linear

@@ -7,6 +7,7 @@ new connection. That also shows `mesh-upgrade` that the host is still reachable,
 from __future__ import annotations
 
 import time
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -27,17 +28,20 @@ class ActionModule(ActionBase):  # type: ignore[misc]
         if not self._task.check_mode:
             arguments["script"] = SCRIPT.read_text(encoding="utf-8")
         result: dict[str, Any] = self._execute_module(module_name="mesh_node", module_args=arguments, task_vars=task_vars)
-        self._remove_tmp_path(self._connection._shell.tmpdir)
         if self._task.check_mode or result.get("failed"):
             return result
+        # The change has begun, so the connection may be lost already, and Ansible's own cleanup would fail later.
+        with suppress(AnsibleError):
+            self._remove_tmp_path(self._connection._shell.tmpdir)
+        self._connection._shell.tmpdir = None
 
         # The host may try the change, wait for contact, and then undo it, and restart each time.
         outcome, report = self.wait_for_outcome(3 * int(arguments["wait_seconds"]) + 120)
-        if outcome == "undone" and result["returning_access"]:
-            report += "\nthis access has returned, or may have:\n  " + "\n  ".join(result["returning_access"])
         del result["diff"]
         if outcome in ("succeeded", "postponed"):
             return {**result, "outcome": outcome, "msg": report}
+        if outcome != "failed" and result["returning_access"]:
+            report += "\nthis access has returned, or may have:\n  " + "\n  ".join(result["returning_access"])
         return {"failed": True, "changed": outcome != "undone", "msg": report}
 
     def wait_for_outcome(self, silence_seconds: int) -> tuple[str, str]:
@@ -58,7 +62,8 @@ class ActionModule(ActionBase):  # type: ignore[misc]
                     return outcome, report.strip()
                 if unit_state == "failed":
                     return "failed", f"{report}mesh-upgrade has failed: {SEE}"
-                last_contact = time.monotonic()
-            elif time.monotonic() - last_contact > silence_seconds:
-                return "lost", f"the host has not answered for {silence_seconds} s, and completes or undoes the change by itself: {SEE}\n{error}"
+                if unit_state != "inactive":
+                    last_contact = time.monotonic()
+            if time.monotonic() - last_contact > silence_seconds:
+                return "lost", f"mesh-upgrade has not answered for {silence_seconds} s, and completes or undoes the change by itself: {SEE}\n{error}"
             time.sleep(0.5)

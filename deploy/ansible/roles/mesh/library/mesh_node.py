@@ -67,10 +67,11 @@ class Node:
         self.settings_file = CONFIG_DIR / f"{self.name}.yaml"
         self.include_line = f'include = ["{self.settings_file.name}"]'
         self.join_file = Path("/var/lib/mesh", self.name, f"{self.name}.join")
-        # Exists from the issue of an agent's first key on this disk until the role has denied its earlier keys.
+        # Exists from the issue of the node's first key on this disk until the role has denied its earlier keys.
         self.new_key_file = CONFIG_DIR / f"{self.name}.new-key"
         # The future contents of CONFIG_DIR.
         self.stage = work / "stage"
+        self.touches_ssh = False
         self.binary = self.unpack_binary()
 
     def unpack_binary(self) -> Path:
@@ -121,7 +122,11 @@ class Node:
         return self.query("certs", "show", self.join_file) or []
 
     def install_identity(self, text: str) -> None:
-        if self.params["role"] == "agent" and not self.certificates():
+        trial = self.work / "new.join"
+        write(trial, text)
+        if not self.query("certs", "show", trial)[0]["valid_now"]:
+            self.module.fail_json(msg="the new certificate is not valid at this host's time: correct its clock, or that of the controller")
+        if not self.certificates():
             self.new_key_file.touch()
         # As the node's user, so that a link in its directory cannot lead root to another file.
         script = 'umask 077 && cat >"$0.new" && sync "$0.new" && mv "$0.new" "$0"'
@@ -174,6 +179,7 @@ class Node:
         if not plan or not shown:
             return [], ["unknown, because the new binary does not accept the former config"] * self.main_file.exists()
         old = flatten(shown["config"])
+        self.touches_ssh = not ways_to_ssh(old) <= ways_to_ssh(new)
         access = plan["at_once"]["access"] + plan["needs_restart"]["access"]
         return (
             sorted(key for key in old.keys() | new.keys() if old.get(key) != new.get(key)),
@@ -191,16 +197,28 @@ class Node:
             return
         lost = []
         for key, value in flatten(shown["config"]).items():
-            if isinstance(value, list) and all(isinstance(entry, dict) for entry in value):
-                kept = [label(entry) for entry in new.get(key, [])]
-                lost += [f"{key} {label(entry)}" for entry in value if label(entry) not in kept]
-            elif shown["origins"].get(key, {}).get("from") == "file" and key not in KEYS_FROM_THE_INVENTORY and new.get(key) != value:
-                lost.append(key)
+            if value and isinstance(value, list) and isinstance(value[0], dict):
+                kept = {label(entry): flatten(entry) for entry in new.get(key, [])}
+                for entry in value:
+                    lost += [f"{key} {label(entry)}{field}" for field in self.lost_fields(entry, kept.get(label(entry)))]
+            elif shown["origins"].get(key, {}).get("from") == "file" and key not in KEYS_FROM_THE_INVENTORY:
+                lost += [] if self.is_kept(value, new.get(key)) else [key]
         if lost:
             self.module.fail_json(
                 msg=f"the inventory lacks these settings of {self.main_file} and its includes, or has other values: "
                 f"{'; '.join(lost)}. Add them to mesh_config, or delete them on the host."
             )
+
+    def lost_fields(self, old: dict[str, Any], new: dict[str, Any] | None) -> list[str]:
+        if new is None:
+            return [""]
+        return [f": {field}" for field, value in flatten(old).items() if not self.is_kept(value, new.get(field))]
+
+    def is_kept(self, old: Any, new: Any) -> bool:
+        """A file may move to mesh_files."""
+        if old != new and isinstance(old, str) and isinstance(new, str) and Path(new).parent == CONFIG_DIR:
+            return Path(old).is_file() and (read(Path(old)) or "").strip() == (read(self.stage / Path(new).name) or "").strip()
+        return bool(old == new)
 
     def unit_properties(self) -> dict[str, str]:
         output = self.module.run_command(["systemctl", "show", "--property=MainPID,StatusText,UnitFileState", self.unit])[1]
@@ -228,6 +246,8 @@ class Node:
         # Only a new process shows that the new key works.
         if self.new_key_file.exists():
             values["restart"] = ""
+        if self.touches_ssh:
+            values["touches_ssh"] = ""
         for name, value in values.items():
             write(request / name, f"{value}\n")
         write(self.work / "mesh-upgrade", self.params["script"])
@@ -262,6 +282,12 @@ def flatten(table: dict[str, Any], prefix: str = "") -> dict[str, Any]:
     return values
 
 
+def ways_to_ssh(config: dict[str, Any]) -> set[str]:
+    """Returns the services and rules of an agent through which `mesh ssh-config` may reach the host."""
+    services = {f"ssh at {service['address']}" for service in config.get("service", []) if service["name"] == "ssh"}
+    return services | {rule for rule in config.get("agent.allow", []) if rule.endswith((":22", "*"))}
+
+
 def label(entry: dict[str, Any]) -> str:
     """Identifies an entry of a repeated section, such as a site or a grant."""
     name = entry.get("name") or entry.get("listen") or entry.get("cluster")
@@ -275,7 +301,7 @@ def time_of(text: str) -> datetime:
 def is_due(certificate: dict[str, Any]) -> bool:
     start = time_of(certificate["not_before"])
     lifetime = time_of(certificate["not_after"]) - start
-    return datetime.now(start.tzinfo) - start > min(RENEWAL_AGE, lifetime * RENEWAL_SHARE)
+    return not certificate["valid_now"] or datetime.now(start.tzinfo) - start > min(RENEWAL_AGE, lifetime * RENEWAL_SHARE)
 
 
 def is_same(first: Path, second: Path) -> bool:
@@ -325,8 +351,9 @@ def converge(node: Node) -> dict[str, Any]:
         "is_running": bool(status),
         "replaces_binary": replaces_binary,
         "needs_identity": needs_identity,
+        "only_renews": changes == ["issues an identity"],
         "certificates": [certificate["sha256"] for certificate in certificates],
-        "earlier_keys": f"agent:{node.name} issued-before {issued:{TIME_FORMAT}}" if issued and node.new_key_file.exists() else "",
+        "earlier_keys": f"{node.params['role']}:{node.name} issued-before {issued:{TIME_FORMAT}}" if issued and node.new_key_file.exists() else "",
         "returning_access": returning_access,
     }
 

@@ -29,18 +29,7 @@
   ansible.builtin.include_tasks: package.yml
   when: mesh_plan.replaces_binary and mesh_change.outcome == 'succeeded'
 
-# The role cannot know whether an earlier disk had a key with this name. The new key has connected by now.
+# Those of a proxy end when all proxies run, because mesh_address may lead to any of them.
 - name: End the earlier keys of a new agent
-  when: mesh_change.earlier_keys | length > 0
-  block:
-    - name: Deny the earlier keys
-      mesh_ca:
-        program: "{{ mesh_command }}"
-        argv: [deny, "-", --dir, "{{ mesh_ca_dir }}", --proxy, "{{ mesh_address }}"]
-        stdin: "{{ mesh_change.earlier_keys }}"
-      changed_when: true
-
-    - name: Record that they are denied
-      ansible.builtin.file:
-        path: /etc/mesh/{{ mesh_node }}.new-key
-        state: absent
+  ansible.builtin.include_tasks: earlier-keys.yml
+  when: mesh_role == 'agent' and mesh_change.earlier_keys | length > 0

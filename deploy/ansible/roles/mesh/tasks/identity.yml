@@ -6,13 +6,10 @@
 - name: Create the key and the certificate on the controller
   mesh_ca:
     program: "{{ mesh_command }}"
-    argv: "{{ ['bundle', mesh_identity_role, mesh_identity_name, '--dir', mesh_ca_dir, '--proxy', mesh_address] + mesh_days + mesh_earlier_keys }}"
-    stdin: "proxy:{{ mesh_identity_name }} issued-before {{ now(utc=true, fmt='%Y-%m-%dT%H:%M:%SZ') }}"
+    argv: "{{ ['bundle', mesh_identity_role, mesh_identity_name, '--dir', mesh_ca_dir, '--proxy', mesh_address] + mesh_days }}"
   vars:
     # A CA without lifetimes would give agents 90 days, too few for a site that is switched off for a season.
     mesh_days: "{{ ['--days', 400] if mesh_identity_role == 'agent' and mesh_lifetimes_file is not file else [] }}"
-    # The join file carries the signed entry, so a new proxy spreads it when it connects.
-    mesh_earlier_keys: "{{ ['--deny', '/dev/stdin'] if mesh_identity_role == 'proxy' and mesh_installed_certificates == [] else [] }}"
   register: mesh_bundle
   failed_when: false
   no_log: true

@@ -1,3 +1,19 @@
+# Ansible's message about a missing variable or file quotes the whole value, with its secrets.
+- name: Render the settings and files
+  ansible.builtin.set_fact:
+    mesh_rendered_bytes: "{{ mesh_settings_text | length + mesh_files | to_json | length }}"
+  no_log: true
+  register: mesh_rendering
+  ignore_errors: true
+
+- name: Check that they could be rendered
+  ansible.builtin.assert:
+    quiet: true
+    that: mesh_rendering is not failed
+    fail_msg: >-
+      mesh_config, mesh_host_config or mesh_files names a variable or a file that does not exist, or a value that cannot be
+      decrypted. `ansible {{ inventory_hostname }} -m debug -a var=mesh_files` shows the cause, together with the values.
+
 - name: Check the keys and files of this host
   ansible.builtin.assert:
     quiet: true
@@ -45,7 +61,7 @@
 
 - name: Select the nodes to change
   ansible.builtin.group_by:
-    key: "{{ 'mesh_running' if mesh_plan.is_running else 'mesh_stopped' }}"
+    key: "{{ 'mesh_renewing' if mesh_plan.only_renews else 'mesh_running' if mesh_plan.is_running else 'mesh_stopped' }}"
     parents: mesh_changing
   changed_when: false
   when: mesh_plan is changed and not ansible_check_mode

@@ -27,6 +27,12 @@
   register: mesh_revocation
   when: mesh_is_node
 
+# It needs a running proxy, so it is tried again after this run has started them.
+- name: Revoke proxies in the whole cluster, if one runs
+  ansible.builtin.import_tasks: sign.yml
+  vars:
+    mesh_must_sign: false
+
 - name: Set up the balancer
   ansible.builtin.include_tasks: balancer.yml
   when: "'mesh_balancers' in group_names"
