@@ -9,7 +9,6 @@ The result names files and keys, but no values, because they may come from a vau
 from __future__ import annotations
 
 import filecmp
-import io
 import json
 import shutil
 import tarfile
@@ -81,19 +80,22 @@ class Node:
             if not PROGRAM.exists():
                 self.module.fail_json(msg=f"there is no {PROGRAM}: set mesh_package, or install the package")
             return PROGRAM
-        command = 'rpm2archive - <"$0"' if package.endswith(".rpm") else 'dpkg-deb --fsys-tarfile "$0"'
-        status, archive, errors = self.module.run_command(["sh", "-c", command, package], encoding=None)
+        # Through a file, because Ansible is slow to collect a large output.
+        archive = self.work / "archive"
+        command = 'rpm2archive - <"$0" >"$1"' if package.endswith(".rpm") else 'dpkg-deb --fsys-tarfile "$0" >"$1"'
+        status, _, errors = self.module.run_command(["sh", "-c", command, package, str(archive)])
         if self.params["removes_package"]:
             Path(package).unlink()
         if status:
-            self.module.fail_json(msg=f"cannot unpack mesh_package: {errors.decode(errors='replace')}")
+            self.module.fail_json(msg=f"cannot unpack mesh_package: {errors}")
         binary = self.work / "mesh"
-        with tarfile.open(fileobj=io.BytesIO(archive)) as files:
+        with tarfile.open(archive) as files, binary.open("wb") as copy:
             content = files.extractfile(f".{PROGRAM}") if f".{PROGRAM}" in files.getnames() else None
             if content is None:
                 self.module.fail_json(msg=f"mesh_package has no {PROGRAM}")
             else:
-                binary.write_bytes(content.read())
+                shutil.copyfileobj(content, copy)
+        archive.unlink()
         binary.chmod(0o755)
         return binary
 
