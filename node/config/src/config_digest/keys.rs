@@ -32,9 +32,9 @@ enum Treatment {
     Contents,
     /// The names of a table without their values.
     Names,
-    /// The port of a listener, and whether other hosts can reach it.
+    /// The port of a listener, and its [`exposure`].
     Port,
-    /// Only whether other hosts can reach a listener.
+    /// Only the [`exposure`] of a listener.
     Exposure,
     /// Only whether a listener is turned off.
     Off,
@@ -55,8 +55,8 @@ impl Treatment {
             // The parent module takes these from the settings in force.
             | "grant" | "sets" | "tls.deny" | "proxy.expected_agents_file" | "proxy.dial_needs_grant"
             | "proxy.read_needs_grant" => Self::Omitted,
-            "ingress" | "site" | "service" | "trust" | "trust.allow" | "proxy.allow" | "agent.allow"
-            | "agent.proxies" => Self::Unordered,
+            "ingress" | "site" | "service" | "trust" | "trust.allow" | "proxy.allow"
+            | "agent.allow" => Self::Unordered,
             // Each host can have its own certificates, and the other files have secrets.
             "log.file" | "ingress.tls.cert" | "ingress.tls.key" | "ingress.tls.eab_key_file"
             | "sso.client_secret_file" | "sso.web_client_secret_file" | "sso.ssh_ca_file"
@@ -168,11 +168,14 @@ pub(super) fn without_own_address(listen: &str) -> String {
     format!("{}:{ports}", exposure(listen))
 }
 
+/// Returns on which kind of address a listener accepts clients.
 fn exposure(listen: &str) -> &'static str {
     let (host, _) = listen.rsplit_once(':').unwrap_or_default();
     match host.trim_matches(['[', ']']).parse::<IpAddr>() {
         _ if listen.starts_with("unix:") => "unix",
         Ok(address) if address.to_canonical().is_loopback() => "loopback",
+        // A follower with IPv6 turns `0.0.0.0` into `[::]`, and must still equal its source.
+        Ok(address) if address.to_canonical().is_unspecified() => "wildcard",
         Ok(_) | Err(_) => "network",
     }
 }

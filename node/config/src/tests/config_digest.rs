@@ -73,7 +73,7 @@ fn siblings_are_equal() {
     for (kind, text) in [(Kind::Proxy, proxy), (Kind::Agent, agent)] {
         let first = sibling(&files, kind, 1, text);
         assert_eq!(first, sibling(&files, kind, 2, text));
-        for other in ["{ip}:8081", "127.0.0.1:8080"] {
+        for other in ["{ip}:8081", "127.0.0.1:8080", "0.0.0.0:8080", "[::]:8080"] {
             assert_ne!(
                 first,
                 sibling(&files, kind, 2, &text.replace("{ip}:8080", other))
@@ -100,6 +100,15 @@ fn spelling_order_and_defaults_make_no_difference() {
         .env
         .push(("HTTPS_PROXY".into(), "http://squid:3128".into()));
     assert_eq!(load_as_binary(&sources).config_digest(), Some(expected));
+}
+
+#[test]
+fn the_order_of_an_agents_proxies_counts() {
+    let files = Files::new();
+    assert_ne!(
+        digest(&files, "agent", "agent.proxies = ['p1:7443', 'p2:7443']"),
+        digest(&files, "agent", "agent.proxies = ['p2:7443', 'p1:7443']")
+    );
 }
 
 /// Nodes of two releases must agree, and so must hosts with other cores and memory.
