@@ -181,12 +181,16 @@ fn service_access(spec: &AgentSpec) -> BTreeSet<(&'static str, String)> {
     access
 }
 
+/// A deleted line is no certain gain: the cluster's list keeps the lines of proxies, and may have those of an agent too.
 pub(super) fn of_deny_list(old: &DenyList, new: &DenyList) -> Vec<AccessChange> {
+    let what = "connections to this node (tls.deny)";
     let mut changes = Vec::new();
-    for (effect, with, without) in directions(old, new) {
-        for entry in without.entries.difference(&with.entries) {
-            changes.push(effect.of(entry.to_string(), "connections to this node (tls.deny)"));
-        }
+    for added in new.entries.difference(&old.entries) {
+        changes.push(AccessEffect::Loses.of(added.to_string(), what));
+    }
+    for deleted in old.entries.difference(&new.entries) {
+        let what = format!("{what}, which stay denied while the cluster's deny list has the entry");
+        changes.push(AccessEffect::MayChange.of(deleted.to_string(), what));
     }
     changes
 }

@@ -32,6 +32,31 @@ fn a_plan_reports_that_people_are_renamed() {
 }
 
 #[test]
+fn a_deleted_denial_is_no_certain_gain() {
+    let files = Files::new();
+    let bob = "spiffe://example.com/user/bob";
+    files.write("with.txt", bob);
+    files.write("without.txt", "");
+    let load = |name: &str| {
+        let path = files.0.path().join(name);
+        let set = [("tls.deny", path.to_str().unwrap())];
+        files.load("proxy", "", &set).unwrap().settings
+    };
+    let plan = |old, new| ReloadPlan::new(load(old), load(new)).to_string();
+    let change = format!("{bob}: connections to this node (tls.deny)");
+    assert_eq!(
+        access(&plan("without.txt", "with.txt")),
+        [format!("lost by {change}")]
+    );
+    assert_eq!(
+        access(&plan("with.txt", "without.txt")),
+        [format!(
+            "may change for {change}, which stay denied while the cluster's deny list has the entry"
+        )]
+    );
+}
+
+#[test]
 fn a_plan_names_gained_and_lost_rights() {
     let files = Files::new();
     let check = |old: &str, new: &str, expected: &[&str]| {
