@@ -961,6 +961,7 @@ tests:
       - { series: 'up{job="mesh-agent", instance="a2:7481", namespace="other"}', values: 1x9 0x50 }
       - { series: 'mesh_node_info{job="mesh-agent", instance="a3:7481", role="agent", cluster="a", name="a3"}', values: 1x9 stale }
       - { series: 'up{job="mesh-agent", instance="a3:7481"}', values: 1x9 0x50 }
+      - { series: 'up{job="mesh-agent", instance="a4:7481"}', values: 1x60 }
     promql_expr_test:
       - expr: *now
         eval_time: 1h
@@ -1265,6 +1266,18 @@ tests:
       - { series: 'mesh_proxy_expected_agent_missing{job="mesh-proxy", instance="p1:7481", agent="a1"}', values: _x5 1x55 }
       - { series: 'mesh_node_info{job="mesh-agent", instance="a1", role="agent", cluster="a", name="a1"}', values: 1x4 stale }
       - { series: 'up{job="mesh-agent", instance="a1"}', values: 1x4 0x55 }
+      - { series: 'mesh_node_info{job="mesh-agent", instance="a2", role="agent", cluster="a", name="a2"}', values: 1x44 stale }
+      - { series: 'up{job="mesh-agent", instance="a2"}', values: 1x44 0x15 }
+      - { series: 'mesh_proxy_expected_agent_missing{job="mesh-proxy", instance="p1:7481", agent="a2"}', values: _x45 1x15 }
+      - { series: 'up{job="mesh-agent", instance="a3"}', values: 1x60 }
+      - { series: 'up{job="mesh-agent", instance="a4"}', values: 1x60 }
+      - { series: 'up{job="mesh-agent", instance="a5"}', values: 1x60 }
+      - { series: 'up{job="mesh-agent", instance="a6"}', values: 1x60 }
+      - { series: 'up{job="mesh-agent", instance="a7"}', values: 1x60 }
+      - { series: 'up{job="mesh-agent", instance="a8"}', values: 1x60 }
+      - { series: 'up{job="mesh-agent", instance="a9"}', values: 1x60 }
+      - { series: 'up{job="mesh-agent", instance="a10"}', values: 1x60 }
+      - { series: 'up{job="mesh-agent", instance="a11"}', values: 1x60 }
     promql_expr_test:
       - expr: *ever
         eval_time: 50m
@@ -1274,6 +1287,7 @@ tests:
         eval_time: 1h
         exp_samples:
           - { labels: '{alertname="MeshExpectedAgentMissing", agent="a1"}', value: 1 }
+          - { labels: '{alertname="MeshExpectedAgentMissing", agent="a2"}', value: 1 }
           - { labels: '{alertname="MeshAgentsMissing"}', value: 1 }
 
   - name: one of ten expected agents is offline
@@ -1387,3 +1401,121 @@ tests:
           - { labels: '{alertname="MeshFileOverdue", instance="a2", kind="file_overdue"}', value: 1 }
           - { labels: '{alertname="MeshFileOverdue", instance="a3", kind="file_overdue"}', value: 1 }
           - { labels: '{alertname="MeshDenyListRejected", instance="signer", kind="deny_list"}', value: 1 }
+
+  - name: the two agents of a job die, which are few of the 300 expected ones
+    interval: 1m
+    input_series:
+      - { series: 'mesh_node_info{job="mesh-proxy", instance="p1:7481", role="proxy", cluster="a", name="p1"}', values: 1x30 }
+      - { series: 'mesh_proxy_agents_expected{job="mesh-proxy", instance="p1:7481"}', values: 300x30 }
+      - { series: 'mesh_proxy_agents_missing{job="mesh-proxy", instance="p1:7481"}', values: 0x4 2x25 }
+      - { series: 'mesh_proxy_expected_agent_missing{job="mesh-proxy", instance="p1:7481", agent="a1"}', values: _x5 1x25 }
+      - { series: 'mesh_proxy_expected_agent_missing{job="mesh-proxy", instance="p1:7481", agent="a2"}', values: _x5 1x25 }
+      - { series: 'mesh_node_info{job="mesh-agent", instance="a1", role="agent", cluster="a", name="a1"}', values: 1x4 stale }
+      - { series: 'up{job="mesh-agent", instance="a1"}', values: 1x4 0x25 }
+      - { series: 'mesh_node_info{job="mesh-agent", instance="a2", role="agent", cluster="a", name="a2"}', values: 1x4 stale }
+      - { series: 'up{job="mesh-agent", instance="a2"}', values: 1x4 0x25 }
+    promql_expr_test:
+      - expr: *ever
+        eval_time: 30m
+        exp_samples:
+          - { labels: '{alertname="MeshAgentsUnreachable"}', value: 1 }
+          - { labels: '{alertname="MeshExpectedAgentMissing", agent="a1"}', value: 1 }
+          - { labels: '{alertname="MeshExpectedAgentMissing", agent="a2"}', value: 1 }
+
+  - name: the proxies name all 150 missing agents of 10,000, and another agent dies
+    interval: 1m
+    input_series:
+      - { series: 'mesh_node_info{job="mesh-proxy", instance="p1:7481", role="proxy", cluster="a", name="p1"}', values: 1x12 }
+      - { series: 'mesh_proxy_agents_expected{job="mesh-proxy", instance="p1:7481"}', values: 10000x12 }
+      - { series: 'mesh_proxy_agents_missing{job="mesh-proxy", instance="p1:7481"}', values: 150x12 }
+      - { series: 'mesh_node_info{job="mesh-agent", instance="a1", role="agent", cluster="a", name="a1"}', values: 1x4 stale }
+      - { series: 'up{job="mesh-agent", instance="a1"}', values: 1x4 0x7 }
+    promql_expr_test:
+      - expr: *ever
+        eval_time: 12m
+        exp_samples:
+          - { labels: '{alertname="MeshNodeDown", instance="a1"}', value: 1 }
+
+  - name: the signer dies in a job of eleven
+    interval: 1m
+    input_series:
+      - { series: 'mesh_node_info{job="mesh-agent", instance="signer", role="agent", cluster="a", name="signer"}', values: 1x4 stale }
+      - { series: 'up{job="mesh-agent", instance="signer"}', values: 1x4 0x7 }
+      - { series: 'up{job="mesh-agent", instance="a1"}', values: 1x12 }
+      - { series: 'up{job="mesh-agent", instance="a2"}', values: 1x12 }
+      - { series: 'up{job="mesh-agent", instance="a3"}', values: 1x12 }
+      - { series: 'up{job="mesh-agent", instance="a4"}', values: 1x12 }
+      - { series: 'up{job="mesh-agent", instance="a5"}', values: 1x12 }
+      - { series: 'up{job="mesh-agent", instance="a6"}', values: 1x12 }
+      - { series: 'up{job="mesh-agent", instance="a7"}', values: 1x12 }
+      - { series: 'up{job="mesh-agent", instance="a8"}', values: 1x12 }
+      - { series: 'up{job="mesh-agent", instance="a9"}', values: 1x12 }
+      - { series: 'up{job="mesh-agent", instance="a10"}', values: 1x12 }
+    promql_expr_test:
+      - expr: *ever
+        eval_time: 12m
+        exp_samples:
+          - { labels: '{alertname="MeshNodeDown", instance="signer"}', value: 1 }
+
+  - name: the only proxy dies, and the agents are scraped through it
+    interval: 1m
+    input_series:
+      - { series: 'mesh_node_info{job="mesh-proxy", instance="p1:7481", role="proxy", cluster="a", name="p1"}', values: 1x4 stale }
+      - { series: 'up{job="mesh-proxy", instance="p1:7481"}', values: 1x4 0x20 }
+      - { series: 'mesh_node_info{job="mesh-agent", instance="a1", role="agent", cluster="a", name="a1"}', values: 1x4 stale }
+      - { series: 'up{job="mesh-agent", instance="a1"}', values: 1x4 0x20 }
+      - { series: 'mesh_node_info{job="mesh-agent", instance="a2", role="agent", cluster="a", name="a2"}', values: 1x4 stale }
+      - { series: 'up{job="mesh-agent", instance="a2"}', values: 1x4 0x20 }
+      - { series: 'mesh_node_info{job="mesh-agent", instance="a3", role="agent", cluster="a", name="a3"}', values: 1x4 stale }
+      - { series: 'up{job="mesh-agent", instance="a3"}', values: 1x4 0x20 }
+    promql_expr_test:
+      - expr: *ever
+        eval_time: 25m
+        exp_samples:
+          - { labels: '{alertname="MeshNodeDown", instance="p1:7481"}', value: 1 }
+
+  - name: the token breaks with which the agents are scraped
+    interval: 1m
+    input_series:
+      - { series: 'mesh_node_info{job="mesh-proxy", instance="p1:7481", role="proxy", cluster="a", name="p1"}', values: 1x20 }
+      - { series: 'mesh_node_info{job="mesh-agent", instance="a1", role="agent", cluster="a", name="a1"}', values: 1x4 stale }
+      - { series: 'up{job="mesh-agent", instance="a1"}', values: 1x4 0x15 }
+      - { series: 'mesh_node_info{job="mesh-agent", instance="a2", role="agent", cluster="a", name="a2"}', values: 1x4 stale }
+      - { series: 'up{job="mesh-agent", instance="a2"}', values: 1x4 0x15 }
+    promql_expr_test:
+      - expr: *ever
+        eval_time: 20m
+        exp_samples:
+          - { labels: '{alertname="MeshAgentsUnreachable"}', value: 1 }
+
+  - name: certificates of one day have five hours left, and the signer does not renew them
+    interval: 1m
+    input_series:
+      - { series: 'mesh_cert_not_before_timestamp_seconds{instance="p1", certificate="node"}', values: -68400x5 }
+      - { series: 'mesh_cert_expiry_timestamp_seconds{instance="p1", certificate="node"}', values: 18000x5 }
+      - { series: 'mesh_cert_not_before_timestamp_seconds{instance="p1", certificate="ingress:0.0.0.0:443"}', values: -68400x5 }
+      - { series: 'mesh_cert_expiry_timestamp_seconds{instance="p1", certificate="ingress:0.0.0.0:443"}', values: 18000x5 }
+      - { series: 'mesh_problems{instance="p1", kind="signer_missing"}', values: 1x5 }
+      - { series: 'mesh_cert_not_before_timestamp_seconds{instance="a1", certificate="node"}', values: -68400x5 }
+      - { series: 'mesh_cert_expiry_timestamp_seconds{instance="a1", certificate="node"}', values: 18000x5 }
+      - { series: 'mesh_problems{instance="a1", kind="renewal_failed"}', values: 1x5 }
+    promql_expr_test:
+      - expr: *ever
+        eval_time: 5m
+        exp_samples:
+          - { labels: '{alertname="MeshSignerMissing", instance="p1", kind="signer_missing"}', value: 1 }
+          - { labels: '{alertname="MeshCertificateExpires", instance="p1", certificate="node"}', value: 1 }
+          - { labels: '{alertname="MeshCertificateExpires", instance="a1", certificate="node"}', value: 1 }
+
+  - name: all dials time out, also at a proxy that dials only one scraped target
+    interval: 1m
+    input_series:
+      - { series: 'mesh_dials_total{instance="bad", path="local", result="timeout"}', values: 0+60x15 }
+      - { series: 'mesh_dials_total{instance="quiet", path="local", result="timeout"}', values: 0+4x15 }
+    promql_expr_test:
+      - expr: *ever
+        eval_time: 15m
+        exp_samples:
+          - { labels: '{alertname="MeshDialErrors", instance="bad"}', value: 1 }
+          - { labels: '{alertname="MeshDialTimeouts", instance="bad"}', value: 1 }
+          - { labels: '{alertname="MeshDialTimeouts", instance="quiet"}', value: 1 }

@@ -78,12 +78,13 @@ groups:
 
       # Offline agents of a job in which less than a tenth of the targets is offline. A target that has never answered
       # counts as an agent if its job has agents and no proxies. Discovery gives it the agent's name as `instance`.
+      # The whole fleet depends on the signer.
       - record: mesh:agent_among_few_offline
         expr: |-
           (
             mesh:agent_offline
             or on (job, namespace, instance) label_replace(
-              group by (job, namespace, instance) (up{job=~"mesh.*"} == 0)
+              group by (job, namespace, instance) (up{job=~"mesh.*", instance!="signer"} == 0)
               and on (job, namespace) mesh_node_info{role="agent"}
               unless on (job, namespace) (mesh:proxy_up or mesh:node_down{role="proxy"}),
               "agent", "$1", "instance", "(.*)"
@@ -92,6 +93,13 @@ groups:
             count by (job, namespace) (up{job=~"mesh.*"} == 0 or mesh_agent_connections == 0)
             < count by (job, namespace) (up{job=~"mesh.*"}) / 10
           )
+          unless mesh:agent_offline{agent="signer"}
+
+      # Jobs of several agents in which no target answers.
+      - record: mesh:job_down
+        expr: |-
+          count by (job, namespace) (up{job=~"mesh.*"}) > 1
+          unless on (job, namespace) (up{job=~"mesh.*"} == 1 or mesh:node_down{role="proxy"})
 
       # Problems that would page, at less than a tenth of a job's agents. The whole fleet depends on the signer.
       - record: mesh:problem_of_few_agents
@@ -140,14 +148,15 @@ groups:
         expr: mesh:agent_offline unless count_over_time(mesh:agent_offline[30m:1m]) > 10
 
       # Offline agents that do not page themselves: an alert of the proxies pages or is about to, or they are too few.
-      # Proxies name only 100 missing agents, so beyond that number any offline agent may be among them. The ranges
-      # bridge the `for` of MeshAgentsMissing.
+      # Proxies may not name all missing agents if these are more than 100 and a tenth, so any offline agent may then be
+      # among them. The ranges bridge the `for` of MeshAgentsMissing.
       - record: mesh:agent_reported
         expr: |-
           (
             mesh:agent_offline and on (namespace, cluster, agent) (mesh:agent_missing or mesh:agent_in_outage)
             or mesh:agent_offline and on (namespace, cluster) (
-              (mesh:proxy_up unless mesh:proxy_cut_off) and on (job, namespace, instance) mesh_proxy_agents_missing > 100
+              (mesh:proxy_up unless mesh:proxy_cut_off)
+              and on (job, namespace, instance) (mesh_proxy_agents_missing > 100 unless mesh:few_agents_missing)
             )
           ) and (
             mesh:agent_in_grace
@@ -156,7 +165,7 @@ groups:
               mesh:proxy_up
               and on (job, namespace) (
                 last_over_time(ALERTS{alertname="MeshAgentsMissing", alertstate="firing"}[15m])
-                or last_over_time(mesh:few_agents_missing[15m])
+                or ALERTS{alertname="MeshAgentsMissing"} and on (job, namespace) last_over_time(mesh:few_agents_missing[15m])
               )
             )
           )
@@ -202,6 +211,26 @@ groups:
           description: Only a few agents are offline, or it is part of an outage for which another alert pages.
           remedy: Find when and why it was lost with `mesh agents {{ $labels.agent }}`; docs/ALERTS.md#meshagentoffline
           runbook_url: https://git.example.com/mesh/blob/main/docs/ALERTS.md#meshagentoffline
+
+      - alert: MeshAgentsUnreachable
+        # Replaces MeshNodeDown for a whole job, as when it scrapes through the proxies. Silent while all proxies are
+        # down. It waits longer than MeshNodeDown, so that it does not fire first.
+        expr: |-
+          count by (job, namespace) (
+            up{job=~"mesh.*"} and on (job, namespace) mesh:job_down
+            unless on (job, namespace, instance) mesh:agent_reported
+          )
+          unless on (job, namespace) (
+            mesh:agent_offline and on (namespace, cluster) (mesh:proxies_down unless on (namespace, cluster) mesh:proxy_up)
+          )
+        for: 7m
+        labels:
+          severity: critical
+        annotations:
+          summary: No target of the job {{ $labels.job }} answers Prometheus.
+          description: They are all down, or Prometheus cannot reach them.
+          remedy: Read the error on Prometheus's page /targets; docs/ALERTS.md#meshagentsunreachable
+          runbook_url: https://git.example.com/mesh/blob/main/docs/ALERTS.md#meshagentsunreachable
 
       - alert: MeshAgentBelowDesired
         # Silent after 5 minutes without any connection, and for an agent that lacks no more proxies than are down.
@@ -344,7 +373,10 @@ groups:
   - name: mesh-proxies
     rules:
       - alert: MeshNodeDown
-        expr: up{job=~"mesh.*"} == 0 unless on (job, namespace, instance) mesh:agent_reported
+        expr: >-
+          up{job=~"mesh.*"} == 0
+          unless on (job, namespace, instance) mesh:agent_reported
+          unless on (job, namespace) mesh:job_down
         for: 5m
         labels:
           severity: critical
@@ -694,11 +726,15 @@ groups:
   - name: mesh-traffic
     rules:
       - alert: MeshDialErrors
-        # At least ten failures that the mesh causes, and not the target or the user.
+        # At least ten failures that the mesh causes, and not the target or the user. Timeouts count if most dials end
+        # that way, and ten times as many as one target causes that is scraped every 15 seconds.
         expr: >-
           sum by (job, instance) (rate(mesh_dials_total{result=~"lost|internal|overloaded"}[5m]))
           / sum by (job, instance) (rate(mesh_dials_total[5m])) > 0.05
           and sum by (job, instance) (increase(mesh_dials_total{result=~"lost|internal|overloaded"}[5m])) > 10
+          or sum by (job, instance) (rate(mesh_dials_total{result="timeout"}[5m]))
+          / sum by (job, instance) (rate(mesh_dials_total[5m])) > 0.5
+          and sum by (job, instance) (increase(mesh_dials_total{result="timeout"}[5m])) > 200
         for: 10m
         labels:
           severity: critical
@@ -817,14 +853,20 @@ groups:
     rules:
       # A certificate with a known start counts only in the last quarter of its life, when its renewal is overdue. One
       # for less than 14 days counts only in the last 24th, because tools such as Vault Agent wait for up to 95% of it.
-      # That does not apply to ACME, which the proxy renews itself.
+      # That does not apply to ACME, which the proxy renews itself, or to a node that misses its renewal by the signer.
       - record: mesh:cert_expiry:due
-        expr: >-
+        expr: |-
           mesh_cert_expiry_timestamp_seconds < time() + 14 * 86400
           unless mesh_cert_expiry_timestamp_seconds - time()
           >= (mesh_cert_expiry_timestamp_seconds - mesh_cert_not_before_timestamp_seconds) / 4
-          unless mesh_cert_expiry_timestamp_seconds{certificate!~"acme:.*"} - time()
-          >= (mesh_cert_expiry_timestamp_seconds - mesh_cert_not_before_timestamp_seconds < 14 * 86400) / 24
+          unless (
+            mesh_cert_expiry_timestamp_seconds{certificate!~"acme:.*"} - time()
+            >= (mesh_cert_expiry_timestamp_seconds - mesh_cert_not_before_timestamp_seconds < 14 * 86400) / 24
+            unless (
+              mesh_cert_expiry_timestamp_seconds{certificate="node"}
+              and on (job, namespace, instance) mesh_problems{kind=~"renewal_failed|signer_missing"} > 0
+            )
+          )
 
       # The earliest of these for each scraped agent, by its name.
       - record: mesh:agent_cert_expiry:scraped

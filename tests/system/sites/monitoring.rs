@@ -99,8 +99,7 @@ async fn a_failing_check_shows_at_the_agent_and_the_proxy() -> Result {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn series_follow_the_sites_and_the_expected_agents() -> Result {
     let (mut mesh, web) = (Websites::new()?, web::start().await?);
-    let expected: String = (0..150).map(|number| format!("b{number:03}\n")).collect();
-    mesh.write("expected", &expected)?;
+    mesh.write("expected", "")?;
     mesh.write("conf.d/sites.toml", &site("shop", web.addr, ""))?;
     mesh.start(&[
         "expected_agents_file = 'expected'\n".to_owned(),
@@ -121,11 +120,17 @@ async fn series_follow_the_sites_and_the_expected_agents() -> Result {
     let states = [r#""healthy"} 1"#, r#""remote"} 0"#, r#""unhealthy"} 0"#];
     wait_for_series(listener, agents, &states).await?;
     let missing = "mesh_proxy_expected_agent_missing";
-    let first: Vec<_> = (0..100)
-        .map(|number| format!("{{agent=\"b{number:03}\"}} 1"))
-        .collect();
-    let first: Vec<_> = first.iter().map(String::as_str).collect();
-    wait_for_series(listener, missing, &first).await?;
+    for (expected, named) in [(150, 100), (1200, 120)] {
+        let names: String = (0..expected)
+            .map(|number| format!("b{number:04}\n"))
+            .collect();
+        mesh.write("expected", &names)?;
+        let first: Vec<_> = (0..named)
+            .map(|number| format!("{{agent=\"b{number:04}\"}} 1"))
+            .collect();
+        let first: Vec<_> = first.iter().map(String::as_str).collect();
+        wait_for_series(listener, missing, &first).await?;
+    }
     let metrics = binary::metrics(listener).await?;
     assert_eq!(metrics.sum("mesh_proxy_agents_by_version") as u64, 1);
 

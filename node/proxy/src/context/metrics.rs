@@ -47,8 +47,8 @@ pub(crate) enum RequestEnd {
     Abandoned,
 }
 
-/// The maximum number of missing agents with a series.
-const MISSING_NAMED_MAX: usize = 100;
+/// The number of missing agents that can have a series in a fleet of any size.
+const MISSING_NAMED_BASE: usize = 100;
 
 /// The metrics of a proxy.
 #[derive(Debug, Clone)]
@@ -236,7 +236,8 @@ impl ProxyMetrics {
     /// Sets the expected agents that no proxy holds.
     pub(crate) fn set_missing_agents(&self, missing: &[NodeName], expected: usize) {
         self.agents_expected.set(gauge_value(expected));
-        let named = missing.iter().take(MISSING_NAMED_MAX);
+        // `MeshAgentsMissing` fires for a tenth of the fleet. Below that, only its own series reports an agent.
+        let named = missing.iter().take(MISSING_NAMED_BASE.max(expected / 10));
         let series = named.map(|name| (name.as_str(), 1)).collect();
         metrics::set_series(&self.missing_by_name, &series);
         self.agents_missing.set(gauge_value(missing.len()));

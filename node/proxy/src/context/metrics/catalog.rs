@@ -115,7 +115,7 @@ metrics! {
     /// 1 for each of those agents.
     EXPECTED_AGENT_MISSING: IntGaugeVec = Declaration::new(
         "mesh_proxy_expected_agent_missing",
-        "1 for each agent of proxy.expected_agents_file that no proxy of the cluster holds; for the first 100 by name.",
+        "1 for each agent of proxy.expected_agents_file that no proxy of the cluster holds; for the first 100 by name, or a tenth of the file if that is more.",
     )
     .labels(&[Label::open("agent")])
     .role("proxy, if any");
