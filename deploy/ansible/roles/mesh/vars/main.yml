@@ -38,6 +38,9 @@ mesh_proxy_keys:
   proxy:
     peers: "{{ mesh_proxy_addresses | difference([mesh_host | default(inventory_hostname)]) | sort | map('regex_replace', '$', ':7443') | list }}"
     expected_agents_file: "{{ mesh_node }}.agents"
+    # During an upgrade, the former process reloads the new files. Without these two, 0.6.0 would give more access.
+    read_needs_grant: true
+    end_revoked: true
 mesh_agent_keys:
   agent:
     proxies: ["{{ mesh_address if mesh_address is search(':') else mesh_address ~ ':7443' }}"]
