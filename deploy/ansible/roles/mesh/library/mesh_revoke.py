@@ -45,9 +45,10 @@ def main() -> None:
             os.umask(0o022)
             file.parent.mkdir(mode=0o700, parents=True)
             shutil.chown(file.parent, "mesh", "mesh")
-        # Half a line would deny someone else. The file may lack its last line break.
+        # Half a line would deny someone else. The file may lack its last line break. Without any data, `cat` would
+        # read the terminal of ssh.
         script = '{ touch "$0" && cat "$0" -; } >"$0.new" && sync "$0.new" && mv "$0.new" "$0"'
-        module.run_command([*AS_NODE, "sh", "-c", script, str(file)], data="\n".join(["", *missing]), check_rc=True)
+        module.run_command([*AS_NODE, "sh", "-c", script, str(file)], data="\n" + "\n".join(missing), check_rc=True)
     module.exit_json(changed=is_changed, has_program=True)
 
 

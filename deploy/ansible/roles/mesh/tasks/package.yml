@@ -3,6 +3,11 @@
   ansible.builtin.apt:
     deb: "{{ mesh_package_file }}"
     allow_downgrade: true
+  register: mesh_installation
+  # For a file, the module does not wait for unattended upgrades.
+  until: mesh_installation.stderr | default('') is not search('lock.* (was|is) locked')
+  retries: "{{ mesh_wait_seconds | int // 5 }}"
+  delay: 5
   when: mesh_package is not search('[.]rpm$')
 
 - name: Install the package with dnf
