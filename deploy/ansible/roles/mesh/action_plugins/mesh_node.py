@@ -27,7 +27,16 @@ class ActionModule(ActionBase):  # type: ignore[misc]
         arguments = dict(self._task.args)
         if not self._task.check_mode:
             arguments["script"] = SCRIPT.read_text(encoding="utf-8")
-        result: dict[str, Any] = self._execute_module(module_name="mesh_node", module_args=arguments, task_vars=task_vars)
+        # The host may try a change, wait for contact, and then undo it, and restart each time.
+        silence_seconds = 3 * int(arguments["wait_seconds"]) + 120
+
+        result = self.run_module(arguments, task_vars)
+        if result.get("is_busy"):
+            # An interrupted run has left a change, during which the files and the binary say nothing.
+            _, report = self.wait_for_outcome(silence_seconds)
+            result = self.run_module(arguments, task_vars)
+            if result.get("is_busy"):
+                return {"failed": True, "msg": f"an earlier change has not ended: `systemctl stop mesh-upgrade` on the host undoes it\n{report}"}
         if self._task.check_mode or result.get("failed"):
             return result
         # The change has begun, so the connection may be lost already, and Ansible's own cleanup would fail later.
@@ -35,14 +44,16 @@ class ActionModule(ActionBase):  # type: ignore[misc]
             self._remove_tmp_path(self._connection._shell.tmpdir)
         self._connection._shell.tmpdir = None
 
-        # The host may try the change, wait for contact, and then undo it, and restart each time.
-        outcome, report = self.wait_for_outcome(3 * int(arguments["wait_seconds"]) + 120)
+        outcome, report = self.wait_for_outcome(silence_seconds)
         del result["diff"]
         if outcome in ("succeeded", "postponed"):
             return {**result, "outcome": outcome, "msg": report}
         if outcome != "failed" and result["returning_access"]:
             report += "\nthis access has returned, or may have:\n  " + "\n  ".join(result["returning_access"])
         return {"failed": True, "changed": outcome != "undone", "msg": report}
+
+    def run_module(self, arguments: dict[str, Any], task_vars: dict[str, Any] | None) -> dict[str, Any]:
+        return dict(self._execute_module(module_name="mesh_node", module_args=dict(arguments), task_vars=task_vars))
 
     def wait_for_outcome(self, silence_seconds: int) -> tuple[str, str]:
         """Returns the result of `mesh-upgrade`, and its output."""

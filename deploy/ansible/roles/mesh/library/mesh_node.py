@@ -42,13 +42,13 @@ ARGUMENTS = {
     "files": {"type": "dict", "required": True, "no_log": True},
     "expected_agents": {"type": "list", "elements": "str", "required": True},
     "has_low_port": {"type": "bool", "required": True},
+    "wait_seconds": {"type": "int", "required": True},
     "package": {},
     "removes_package": {"type": "bool", "default": False},
     # The rest matters only outside check mode.
     "identity": {"no_log": True},
     "other_proxies": {"type": "int", "default": 0},
     "has_running_peer": {"type": "bool", "default": False},
-    "wait_seconds": {"type": "int", "default": 0},
     "script": {},
 }
 
@@ -362,6 +362,8 @@ def converge(node: Node) -> dict[str, Any]:
 
 def main() -> None:
     module = AnsibleModule(argument_spec=ARGUMENTS, supports_check_mode=True)
+    if module.run_command(["systemctl", "--quiet", "is-active", "mesh-upgrade"])[0] == 0:
+        module.exit_json(changed=False, is_busy=True)
     try:
         # Not in /tmp, where hardened hosts run no program.
         with tempfile.TemporaryDirectory(prefix="mesh-", dir="/var/cache") as work:

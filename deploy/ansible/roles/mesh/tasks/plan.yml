@@ -46,6 +46,7 @@
     expected_agents: "{{ mesh_expected_agents }}"
     has_low_port: "{{ mesh_settings | mesh_has_low_port }}"
     package: "{{ mesh_lent_package_file if mesh_lends_package else mesh_package_file }}"
+    wait_seconds: "{{ mesh_wait_seconds }}"
     removes_package: "{{ mesh_lends_package }}"
   check_mode: true
   register: mesh_plan
