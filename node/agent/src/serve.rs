@@ -149,7 +149,10 @@ async fn stream(
         context.pool.metrics.dial_duration.observe(seconds);
         context.pool.metrics.dialled(connected.as_ref().err());
     }
-    access.result = Some(connected.as_ref().map(drop).map_err(Refused::clone));
+    access.result = Some(match &connected {
+        Ok(_) => Ok(()),
+        Err(refused) => Err(Box::new(refused.clone())),
+    });
     let destination = match connected {
         Ok(destination) => destination,
         Err(refused) => return refuse(&mut send, &mut recv, refused).await,
@@ -176,7 +179,7 @@ async fn stream(
         // The origin relies on a record of its early bytes, which a plain stream lacks. It dials again without an id.
         Err(_) if dial.resume_offer().is_some_and(|offer| offer.id.is_some()) => {
             let refused = Refused::new(Reason::Unsupported, "this stream cannot resume");
-            access.result = Some(Err(refused.clone()));
+            access.result = Some(Err(Box::new(refused.clone())));
             return refuse(&mut send, &mut recv, refused).await;
         }
         Err(destination) => destination,

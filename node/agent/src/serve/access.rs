@@ -35,8 +35,9 @@ pub(super) struct AccessEntry<'a> {
     /// stream, and calls [`Self::log`] itself.
     pub(super) meter: Option<Arc<StreamMeter>>,
     pub(super) started: Instant,
-    /// The answer to the dial, or `None` if the dial was cancelled before it had one.
-    pub(super) result: Option<Result<(), Refused>>,
+    /// The answer to the dial, or `None` if the dial was cancelled before it had one. The box keeps the task of every
+    /// stream small.
+    pub(super) result: Option<Result<(), Box<Refused>>>,
     /// `None` if the agent has dialled no address.
     pub(super) address: Option<DialledAddress>,
 }
