@@ -86,7 +86,11 @@ async fn no_upsert_is_lost_silently() -> Result {
     let site = StoreApi::start().await?;
     let mut conflicts = 0;
     let mut replaced = BTreeSet::new();
-    for round in 0..10 {
+    // On a busy machine, the proxy may answer the requests of many rounds one after the other.
+    for round in 0..500 {
+        if round >= 10 && conflicts > 0 {
+            break;
+        }
         let requests = (1..=20).map(|number| request(number, None)).collect();
         let answers = site.upserts(requests).await?;
         let done = changes(&answers)?;
