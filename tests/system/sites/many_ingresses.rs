@@ -21,7 +21,13 @@ async fn reports_do_not_repeat_themselves_for_each_ingress() -> Result {
         .await?
         .text();
     assert_eq!(page.matches("\nmesh_ingress_connections{").count(), COUNT);
-    assert_eq!(page.matches("{certificate=\"ingress:").count(), 256);
+    for metric in [
+        "mesh_cert_expiry_timestamp_seconds",
+        "mesh_cert_not_before_timestamp_seconds",
+    ] {
+        let series = format!("\n{metric}{{certificate=\"ingress:");
+        assert_eq!(page.matches(&series).count(), 256, "{metric}");
+    }
     let status = binary::must(
         mesh.dir(),
         &["status", "--admin", &format!("http://{admin}")],
