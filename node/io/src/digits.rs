@@ -1,13 +1,11 @@
 //! Writes numbers and addresses like `Display`, which takes several times as long. For the text of each request.
 
+use core::fmt::NumBuffer;
 use std::fmt::Write as _;
 use std::net::{IpAddr, SocketAddr};
 
 pub fn push_number(text: &mut String, number: u64) {
-    if number >= 10 {
-        push_number(text, number / 10);
-    }
-    text.push(char::from(b'0' + (number % 10) as u8));
+    text.push_str(number.format_into(&mut NumBuffer::new()));
 }
 
 pub fn push_ip(text: &mut String, ip: IpAddr) {
