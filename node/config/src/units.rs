@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
+use bytesize::ParseOptions;
 use mesh_io::clock::whole_ms;
 
 /// The longest duration that a config may contain.
 pub const DURATION_MAX: Duration = Duration::from_secs(366 * 24 * 60 * 60);
 
-/// The units of sizes, largest first: suffix and bytes.
+/// The units in which sizes are shown, largest first: suffix and bytes.
 const SIZE_UNITS: [(&str, u64); 5] = [
     ("TiB", 1 << 40),
     ("GiB", 1 << 30),
@@ -63,7 +64,7 @@ impl UnitError {
                 "write a whole number and a unit: ms, s, m, h or d, as in \"30s\" or \"1m30s\""
             }
             Self::NotASize { .. } | Self::TooLarge { .. } => {
-                "write a whole number and a unit: B, KiB, MiB, GiB or TiB, as in \"4MiB\""
+                "write a number and a unit such as B, kB, KiB, MB or MiB, as in \"4MiB\""
             }
         }
     }
@@ -103,29 +104,24 @@ pub fn parse_duration(text: &str) -> Result<Duration, UnitError> {
     Ok(total)
 }
 
-/// Parses a size in bytes: a whole number with one of the units `B`, `KiB`, `MiB`, `GiB`, `TiB`.
+/// Parses a size in bytes: a number with a binary or a decimal unit, as in `4MiB` or `1.5 GB`.
 ///
 /// # Errors
-/// If the unit is missing or unknown, or the size does not fit 63 bits.
+/// If the unit is missing, unknown or ambiguous (`4M`), or the size does not fit 63 bits.
 pub fn parse_size(text: &str) -> Result<u64, UnitError> {
-    let (number, unit) = split_at_end_of(text.trim(), |c| c.is_ascii_digit());
-    let bytes = SIZE_UNITS
-        .iter()
-        .find(|(suffix, _)| *suffix == unit.trim_start())
-        .map(|(_, bytes)| *bytes);
-    let (Some(bytes), false) = (bytes, number.is_empty()) else {
-        return Err(UnitError::NotASize {
+    // Text from a web page or a word processor can have a no-break space before the unit.
+    let plain = text.trim().replace(char::is_whitespace, " ");
+    let has_unit = plain.ends_with(char::is_alphabetic);
+    let parsed = ParseOptions::default().reject_short_units().parse(&plain);
+    match parsed.ok().filter(|_| has_unit).map(|size| size.as_u64()) {
+        Some(bytes) if i64::try_from(bytes).is_ok() => Ok(bytes),
+        Some(_) => Err(UnitError::TooLarge {
             text: truncated(text),
-        });
-    };
-    number
-        .parse::<u64>()
-        .ok()
-        .and_then(|count| count.checked_mul(bytes))
-        .filter(|total| i64::try_from(*total).is_ok())
-        .ok_or_else(|| UnitError::TooLarge {
+        }),
+        None => Err(UnitError::NotASize {
             text: truncated(text),
-        })
+        }),
+    }
 }
 
 /// Formats a duration so that [`parse_duration`] returns the same one, to the millisecond.
@@ -248,11 +244,17 @@ mod tests {
             ("1GiB", 1 << 30),
             ("2TiB", 2 << 40),
             (" 1 KiB ", 1024),
+            ("1\u{a0}KiB\n", 1024),
+            ("9007199254740993B", (1 << 53) + 1),
+            ("10MB", 10_000_000),
+            ("2.01kB", 2010),
+            ("1.5MiB", 3 << 19),
+            ("4mib", 4 << 20),
         ] {
             assert_eq!(parse_size(text).unwrap(), bytes, "{text}");
         }
         for text in [
-            "", "5", "MiB", "-1B", "1.5MiB", "4MB", "4M", "4mib", "4MiBs", "4 4MiB", "0x4B",
+            "", "5", "MiB", "-1B", "1,5MiB", "4M", "4MiBs", "4 4MiB", "0x4B",
         ] {
             assert!(
                 matches!(parse_size(text), Err(UnitError::NotASize { .. })),
