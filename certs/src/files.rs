@@ -37,7 +37,7 @@ pub enum FileError {
         /// The file.
         path: PathBuf,
     },
-    /// The operating system returned an error, or the file is invalid UTF-16 or a pipe without a writer.
+    /// The operating system returned an error, or the file is not text, or is a pipe without a writer.
     #[error("{}: cannot {doing}: {source}{}", path.display(), io_remedy(source))]
     Io {
         /// The file.
@@ -94,7 +94,7 @@ impl<'a> NewFile<'a> {
 /// writer, or gets one within 3 s.
 ///
 /// # Errors
-/// Returns an error if the file is missing, too large, invalid UTF-16 or unreadable.
+/// Returns an error if the file is missing, too large, not text or unreadable.
 pub fn read_pem(path: &Path) -> Result<Vec<u8>, FileError> {
     let failed = |source: io::Error| {
         if source.kind() == io::ErrorKind::NotFound {

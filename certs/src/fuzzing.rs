@@ -7,7 +7,7 @@ use crate::csr::RequestedLeaf;
 use crate::sso::AuthorityPin;
 use crate::{
     Authority, Credentials, Csr, Enrolment, Identity, Inspection, KeyKind, Kind, Request, Subject,
-    Terms, Validity, decode_pem, decode_text, encode_appended_line, inspect_pem,
+    Terms, Validity, decode_pem, decode_text, inspect_pem,
 };
 
 fuzz_target!(
@@ -22,11 +22,8 @@ fuzz_target!(
     |data: &[u8]| {
         for decoded in [decode_text(data).map(String::into_bytes), decode_pem(data)] {
             let decoded = decoded.unwrap_or_default();
-            assert!(decoded.len() <= data.len() * 3 / 2 && !decoded.contains(&b'\r'));
-        }
-        if decode_text(data).is_ok_and(|text| !text.contains('\0')) {
-            let longer = decode_text(&[data, &encode_appended_line(data, "x")].concat());
-            assert!(longer.is_ok_and(|text| text.lines().last() == Some("x")));
+            assert!(decoded.len() <= data.len() * 3);
+            assert!(!decoded.contains(&b'\r') && !decoded.contains(&0));
         }
     }
 );

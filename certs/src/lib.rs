@@ -83,7 +83,7 @@ pub use renewal::{Applicant, Renewal, RenewalError, RenewalRequest, Renewed, sel
 pub use terms::Terms;
 pub use text::{EncodingError, decode_pem, decode_text};
 #[doc(hidden)]
-pub use text::{describe_pem_error, encode_appended_line};
+pub use text::{decode_lossy, describe_pem_error};
 pub use tls::{
     TlsError, agent_server_config, client_config, client_verifier, foreign_client_config,
     proxy_server_config, proxy_server_config_admitting, proxy_server_config_trusting, system_time,

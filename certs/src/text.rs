@@ -1,14 +1,14 @@
 //! Normalizes text files from editors, shells and spreadsheets.
 //!
-//! Such files may be in UTF-16, and have byte-order marks and the line ends of Windows or classic Mac OS. All text files
-//! that a node reads pass through [`decode_text`] or [`decode_pem`], so that parsers only handle UTF-8 with `\n`.
+//! Such files may have byte-order marks, and the line ends of Windows or classic Mac OS. A file is in UTF-16 if it begins
+//! with the mark of that encoding, and otherwise in UTF-8. All text files that a node reads pass through this module, so
+//! that parsers only handle UTF-8 with `\n`.
 
-use std::borrow::Cow;
-
+use encoding_rs::UTF_8;
 use rustls_pki_types::pem;
 
-/// The byte-order mark in UTF-8. In concatenated files, it can be at the start of any line.
-const BOM: &[u8] = "\u{feff}".as_bytes();
+/// The byte-order mark. In concatenated files, it can be at the start of any line.
+const BOM: char = '\u{feff}';
 
 pub(crate) const CUT_BEFORE_END: &str = "it is cut off before its END line";
 pub(crate) const CUT_IN_BEGIN: &str = "it is cut off in a BEGIN line, or has lost its line breaks";
@@ -26,51 +26,64 @@ pub enum EncodingError {
         /// The number of the first invalid line, from 1.
         line: usize,
     },
+    /// The file is binary, or all or a part of it is in UTF-16 without a byte-order mark.
+    #[error("is not in UTF-8: line {line} has a NUL byte, as in UTF-16 without a byte-order mark")]
+    Nul {
+        /// The number of the first such line, from 1.
+        line: usize,
+    },
+    /// The same for certificates and keys, which also have a binary format.
+    #[error(
+        "is not PEM: line {line} has a NUL byte, as in DER or in UTF-16 without a byte-order mark"
+    )]
+    NulInPem {
+        /// The number of the first such line, from 1.
+        line: usize,
+    },
 }
 
 impl EncodingError {
     /// How to convert the file.
     #[must_use]
     pub fn remedy(&self) -> &'static str {
-        "save it as UTF-8"
+        match self {
+            Self::Utf16 | Self::NotUtf8 { .. } => "save it as UTF-8",
+            Self::Nul { .. } => {
+                "save it as UTF-8, and retype any lines that were appended in PowerShell"
+            }
+            Self::NulInPem { .. } => "convert it to PEM, and save it as UTF-8",
+        }
     }
 }
 
 /// Decodes a text file: removes byte-order marks, and replaces all line ends with `\n`.
 ///
 /// # Errors
-/// Returns an error if the file is neither in UTF-8 nor in UTF-16.
+/// Returns an error if the file is neither in UTF-8, nor in UTF-16 with a byte-order mark, or if it has a NUL.
 pub fn decode_text(bytes: &[u8]) -> Result<String, EncodingError> {
-    String::from_utf8(decode(bytes, |line| line)?).map_err(|error| {
-        let good = &error.as_bytes()[..error.utf8_error().valid_up_to()];
-        EncodingError::NotUtf8 {
-            line: good.iter().filter(|byte| **byte == b'\n').count() + 1,
-        }
-    })
+    let (text, error) = decode(bytes, |line| line);
+    error.map_or(Ok(text), Err)
 }
 
 /// Like [`decode_text`], for PEM files. Also removes the indentation of lines, which PEM copied from YAML has: parsers
-/// would ignore such a certificate without an error. Text around the PEM may be in any encoding.
+/// would ignore such a certificate without an error. Text around the PEM may be in a legacy code page.
 ///
 /// # Errors
-/// Returns [`EncodingError::Utf16`] if the file is invalid UTF-16.
+/// Returns an error if the file is invalid UTF-16, or has a NUL.
 pub fn decode_pem(bytes: &[u8]) -> Result<Vec<u8>, EncodingError> {
-    decode(bytes, <[u8]>::trim_ascii)
+    let (text, error) = decode(bytes, str::trim_ascii);
+    match error {
+        None | Some(EncodingError::NotUtf8 { .. }) => Ok(text.into_bytes()),
+        Some(EncodingError::Nul { line }) => Err(EncodingError::NulInPem { line }),
+        Some(error) => Err(error),
+    }
 }
 
-/// Returns the bytes that add `line` to a file with the content `existing`, in the encoding of its end.
+/// Like [`decode_pem`], but also returns the readable lines of an invalid file. For revocations, which cannot wait until
+/// the file is repaired.
 #[must_use]
-pub fn encode_appended_line(existing: &[u8], line: &str) -> Vec<u8> {
-    let utf16 = find_utf16(existing);
-    let encode = |text: &str| match utf16 {
-        Some((_, ByteOrder::Little)) => text.encode_utf16().flat_map(u16::to_le_bytes).collect(),
-        Some((_, ByteOrder::Big)) => text.encode_utf16().flat_map(u16::to_be_bytes).collect(),
-        None => text.as_bytes().to_vec(),
-    };
-    let end = if utf16.is_some() { "\r\n" } else { "\n" };
-    let is_at_line_start = existing.is_empty() || existing.ends_with(&encode("\n"));
-    let separator = if is_at_line_start { "" } else { end };
-    encode(&format!("{separator}{line}{end}"))
+pub fn decode_lossy(bytes: &[u8]) -> String {
+    decode(bytes, str::trim_ascii).0
 }
 
 /// Describes an error of the PEM parser, whose own messages list bytes of the file, which may be those of a key.
@@ -90,66 +103,31 @@ pub fn describe_pem_error(error: &pem::Error) -> String {
     }
 }
 
-fn decode(bytes: &[u8], trim: fn(&[u8]) -> &[u8]) -> Result<Vec<u8>, EncodingError> {
-    let bytes = without_utf16(bytes)?;
-    let mut decoded = Vec::with_capacity(bytes.len());
-    let mut rest = &*bytes;
-    while !rest.is_empty() {
-        let end = rest.iter().position(|byte| matches!(byte, b'\n' | b'\r'));
-        let (line, after) = rest.split_at(end.unwrap_or(rest.len()));
-        decoded.extend_from_slice(trim(line.strip_prefix(BOM).unwrap_or(line)));
-        if end.is_some() {
-            decoded.push(b'\n');
-        }
-        rest = after
-            .strip_prefix(b"\r\n")
-            .or_else(|| after.get(1..))
-            .unwrap_or_default();
-    }
-    Ok(decoded)
-}
-
-#[derive(Clone, Copy)]
-enum ByteOrder {
-    Little,
-    Big,
-}
-
-/// Converts the part of a file that is in UTF-16 to UTF-8.
-fn without_utf16(bytes: &[u8]) -> Result<Cow<'_, [u8]>, EncodingError> {
-    let Some((start, order)) = find_utf16(bytes) else {
-        return Ok(bytes.into());
+/// Returns the normalized text, with U+FFFD for invalid bytes, and the fault of its encoding.
+fn decode(bytes: &[u8], trim: fn(&str) -> &str) -> (String, Option<EncodingError>) {
+    let (text, encoding, is_malformed) = UTF_8.decode(bytes);
+    let text = text.replace("\r\n", "\n");
+    let lines: Vec<&str> = text
+        .split(['\n', '\r'])
+        .map(|line| trim(line.trim_start_matches(BOM)))
+        .collect();
+    let first_line_with = |character: char| {
+        let index = lines.iter().position(|line| line.contains(character))?;
+        Some(index + 1)
     };
-    let (pairs, odd) = bytes[start..].as_chunks::<2>();
-    let units = Vec::from_iter(pairs.iter().map(|pair| match order {
-        ByteOrder::Little => u16::from_le_bytes(*pair),
-        ByteOrder::Big => u16::from_be_bytes(*pair),
-    }));
-    // UTF-32 and binary files have zeros.
-    let text = String::from_utf16(&units)
-        .ok()
-        .filter(|text| odd.is_empty() && !text.contains('\0'))
-        .ok_or(EncodingError::Utf16)?;
-    Ok([&bytes[..start], text.as_bytes()].concat().into())
-}
+    // Lines of ASCII that are appended to UTF-16 can be valid in it, as other characters. Their line end is then lost.
+    let has_lost_line_end = bytes.ends_with(b"\n") && !text.ends_with('\n');
 
-/// Returns the offset from which a file is in UTF-16. The `>>` of Windows PowerShell appends such lines to any file.
-fn find_utf16(bytes: &[u8]) -> Option<(usize, ByteOrder)> {
-    // A byte-order mark, or an ASCII character.
-    let order_at = |start: usize| match bytes[start..] {
-        [0xff, 0xfe, ..] | [1..=0x7f, 0, ..] => Some((start, ByteOrder::Little)),
-        [0xfe, 0xff, ..] | [0, 1..=0x7f, ..] => Some((start, ByteOrder::Big)),
-        _ => None,
+    let error = if encoding != UTF_8 && (is_malformed || has_lost_line_end) {
+        Some(EncodingError::Utf16)
+    } else if let Some(line) = first_line_with('\0') {
+        Some(EncodingError::Nul { line })
+    } else if is_malformed {
+        first_line_with(char::REPLACEMENT_CHARACTER).map(|line| EncodingError::NotUtf8 { line })
+    } else {
+        None
     };
-    let appended = || {
-        let first_zero = bytes.iter().position(|byte| *byte == 0)?;
-        let line_end = bytes[..first_zero].iter().rposition(|byte| *byte == b'\n');
-        order_at(line_end? + 1).filter(|(_, order)| matches!(order, ByteOrder::Little))
-    };
-    match order_at(0) {
-        None if bytes.ends_with(b"\r\0\n\0") => appended(),
-        whole => whole,
-    }
+    (lines.join("\n"), error)
 }
 
 #[cfg(test)]
@@ -185,42 +163,52 @@ mod tests {
     }
 
     #[test]
-    fn utf16_is_decoded() {
-        for text in ["a\nß𝄞\n", "\u{feff}a\r\nß𝄞\r\n", "\u{feff}a\n\u{feff}ß𝄞\n"] {
+    fn utf16_with_a_mark_is_decoded() {
+        for text in ["\u{feff}a\r\nß𝄞\r\n", "\u{feff}a\n\u{feff}ß𝄞\n"] {
             for to_bytes in [u16::to_le_bytes, u16::to_be_bytes] {
                 let bytes = utf16(text, to_bytes);
                 assert_eq!(decode_text(&bytes).unwrap(), "a\nß𝄞\n", "{text:?}");
                 assert_eq!(decode_pem(&bytes).unwrap(), "a\nß𝄞\n".as_bytes());
             }
         }
-        let appended = ["ß\n".into(), utf16("a\r\nb\r\n", u16::to_le_bytes)].concat();
-        assert_eq!(decode_text(&appended).unwrap(), "ß\na\nb\n");
     }
 
     #[test]
-    fn an_appended_line_has_the_encoding_of_the_file() {
-        for existing in [
-            b"a".to_vec(),
-            b"\xef\xbb\xbfa\r\n".to_vec(),
-            utf16("\u{feff}a", u16::to_le_bytes),
-            utf16("\u{feff}a\r\n", u16::to_le_bytes),
-            utf16("\u{feff}a\n", u16::to_be_bytes),
-            b"a\nb\0\r\0\n\0".to_vec(),
+    fn a_nul_is_rejected_with_its_line() {
+        let appended = ["ß\n".into(), utf16("ä\r\nb\r\n", u16::to_le_bytes)].concat();
+        for (form, bytes, line) in [
+            ("no mark", utf16("a\n", u16::to_le_bytes), 1),
+            ("no mark, big-endian", utf16("a\n", u16::to_be_bytes), 1),
+            ("appended by PowerShell", appended, 2),
+            ("UTF-32", b"\xff\xfe\0\0a\0\0\0".to_vec(), 1),
+            ("in a comment", b"a\r\nb\r# \0".to_vec(), 3),
         ] {
-            let before = decode_text(&existing).unwrap();
-            let after = [existing.clone(), encode_appended_line(&existing, "ü")].concat();
-            let expected = format!("{}\nü\n", before.trim_end());
-            assert_eq!(decode_text(&after).unwrap(), expected, "{existing:?}");
+            assert_eq!(
+                decode_text(&bytes),
+                Err(EncodingError::Nul { line }),
+                "{form}"
+            );
+            assert_eq!(
+                decode_pem(&bytes),
+                Err(EncodingError::NulInPem { line }),
+                "{form}"
+            );
         }
     }
 
     #[test]
+    fn the_readable_lines_of_an_invalid_file_are_available() {
+        assert_eq!(decode_lossy(b" a\r\n\xdf\0\nb\n"), "a\n\u{fffd}\0\nb\n");
+    }
+
+    #[test]
     fn other_encodings_are_rejected() {
-        // Cut in a unit, cut in a pair of units, and UTF-32.
+        // Cut in a unit, cut in a pair of units, and continued in ASCII.
         for bytes in [
             &b"\xff\xfea\0b"[..],
             b"\xff\xfe\x34\xd8",
-            b"\xff\xfe\0\0a\0\0\0",
+            b"\xff\xfea\0\n\0bcd\n",
+            b"\xfe\xff\0a\0\nbc\r\n",
         ] {
             assert_eq!(decode_text(bytes), Err(EncodingError::Utf16), "{bytes:?}");
             assert_eq!(decode_pem(bytes), Err(EncodingError::Utf16), "{bytes:?}");
@@ -236,7 +224,7 @@ mod tests {
         assert_eq!(
             decode_pem(b"Stra\xdfe\r\n  -----BEGIN X-----\r\n\tAAAA \r\n  -----END X-----")
                 .unwrap(),
-            b"Stra\xdfe\n-----BEGIN X-----\nAAAA\n-----END X-----"
+            "Stra\u{fffd}e\n-----BEGIN X-----\nAAAA\n-----END X-----".as_bytes()
         );
     }
 }

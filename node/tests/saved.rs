@@ -182,6 +182,17 @@ fn errors_for_other_encodings_name_the_remedy() {
         });
         assert!(named.is_some(), "{kind}: {errors}");
 
+        // The `>>` of Windows PowerShell appends UTF-16 to any file.
+        fs::write(files.path(kind), [text.as_bytes(), b"#\0\r\0\n\0"].concat()).unwrap();
+        let errors = load(&file(files.path("node.toml")))
+            .unwrap_err()
+            .to_string();
+        let cause = format!("line {} has a NUL byte", text.lines().count() + 1);
+        let named = errors.lines().find(|line| {
+            line.contains(kind) && line.contains(&cause) && line.contains("save it as UTF-8")
+        });
+        assert!(named.is_some(), "{kind}: {errors}");
+
         // Text in a legacy code page.
         if kind.ends_with(".txt") || kind.ends_with(".toml") {
             fs::write(
@@ -224,7 +235,8 @@ fn join_files_accept_the_same_formats() {
         assert_eq!(loaded.config.common().name.as_str(), "a1");
     }
     // PowerShell saves the output of `mesh certs bundle` in this encoding.
-    let utf16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    let marked = format!("\u{feff}{text}");
+    let utf16: Vec<u8> = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
     fs::write(files.path("a1.join"), utf16).unwrap();
     assert_eq!(load(&sources).unwrap().config.common().name.as_str(), "a1");
 }

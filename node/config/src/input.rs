@@ -5,7 +5,8 @@ use std::io;
 use std::path::Path;
 
 use certs::{
-    EncodingError, FileKinds, ReadError, decode_pem, decode_text, read_file, read_open_file,
+    EncodingError, FileKinds, ReadError, decode_lossy, decode_pem, decode_text, read_file,
+    read_open_file,
 };
 use mesh_os::fs::OtherReaders;
 
@@ -94,6 +95,14 @@ pub(super) fn read_config(path: &Path) -> Result<String, Unreadable> {
 /// [`Unreadable`].
 pub fn read_pem(path: &Path, bytes_max: u64) -> Result<Vec<u8>, Unreadable> {
     Ok(decode_pem(&read_bounded(path, bytes_max)?)?)
+}
+
+/// Reads a file of at most `bytes_max` and decodes it with [`decode_lossy`].
+///
+/// # Errors
+/// [`Unreadable`], but never for the encoding.
+pub fn read_lossy(path: &Path, bytes_max: u64) -> Result<String, Unreadable> {
+    Ok(decode_lossy(&read_bounded(path, bytes_max)?))
 }
 
 /// As [`read_text`], but also accepts a pipe: shells pass the output of a command as one.

@@ -56,9 +56,8 @@ impl Denials {
         let extended = mesh_io::tasks::spawn_blocking(move || {
             // The next reload reports the errors of the file.
             let read =
-                |file: &Path| input::read_pem(file, LINES_FILE_BYTES_MAX).unwrap_or_default();
-            let bytes = disk::try_one(&file, read)?;
-            let text = String::from_utf8_lossy(&bytes);
+                |file: &Path| input::read_lossy(file, LINES_FILE_BYTES_MAX).unwrap_or_default();
+            let text = disk::try_one(&file, read)?;
             let added: Vec<_> = entries(&text, is_settled, &cluster)
                 .filter(|entry| !list.entries.contains(entry))
                 .collect();
