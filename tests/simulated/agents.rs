@@ -7,6 +7,7 @@ mod herd;
 mod idle;
 mod leases;
 mod losses;
+mod metadata;
 mod offline;
 mod problems;
 mod rebalance;

@@ -107,8 +107,8 @@ async fn unreachable_targets_have_typed_errors() -> Result {
     let pair = Pair::start_in(
         &[
             "127.0.0.1:*".into(),
-            "10.1.2.3:80".into(),
-            "10.1.2.4:80".into(),
+            "127.1.2.3:80".into(),
+            "127.1.2.4:80".into(),
             "*.svc.local:80".into(),
         ],
         |config| {
@@ -121,9 +121,9 @@ async fn unreachable_targets_have_typed_errors() -> Result {
     )
     .await?;
     let ingress = pair.proxy.ingress(0)?;
-    network.fate("10.1.2.3:80".parse()?, Fate::Unreachable);
-    network.fate("10.1.2.4:80".parse()?, Fate::Silence);
-    network.name("meta.svc.local", &[&["169.254.169.254"]]);
+    network.fate("127.1.2.3:80".parse()?, Fate::Unreachable);
+    network.fate("127.1.2.4:80".parse()?, Fate::Silence);
+    network.name("any.svc.local", &[&["0.0.0.0"]]);
     let closed = free_port()?;
     let not_http = Service::start(|mut stream, _| async move {
         tokio::io::AsyncWriteExt::write_all(&mut stream, b"220 mail.example.com ESMTP\r\n").await?;
@@ -165,16 +165,16 @@ async fn unreachable_targets_have_typed_errors() -> Result {
             "does the service run",
         ),
         (
-            "a1/http/192.0.2.1:80".into(),
+            "a1/http/127.0.0.2:80".into(),
             403,
             "not_allowed",
             "agent.allow",
         ),
         (
-            "a1/http/meta.svc.local".into(),
+            "a1/http/any.svc.local".into(),
             403,
             "not_allowed",
-            "169.254.169.254",
+            "0.0.0.0",
         ),
         (
             "a1/http/unix:%2Frun%2Fother.sock".into(),
@@ -183,12 +183,12 @@ async fn unreachable_targets_have_typed_errors() -> Result {
             "agent.allow",
         ),
         (
-            "a1/http/10.1.2.3".into(),
+            "a1/http/127.1.2.3".into(),
             502,
             "unreachable",
             "cannot reach",
         ),
-        ("a1/http/10.1.2.4".into(), 504, "timeout", "within"),
+        ("a1/http/127.1.2.4".into(), 504, "timeout", "within"),
         (
             "a1/http/none.svc.local".into(),
             502,

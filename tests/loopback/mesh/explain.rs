@@ -129,7 +129,7 @@ async fn explain_reports_each_step_and_the_remedy() -> Result {
             "does the service run",
         ),
         (
-            &["a1", "192.0.2.1:80"],
+            &["a1", "127.0.0.2:80"],
             "target",
             "does not allow",
             "agent.allow",

@@ -1,4 +1,4 @@
-//! The targets that an agent allows.
+//! The targets that an agent allows. `tests/simulated/agents/metadata.rs` has the cases with addresses of other hosts.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -63,7 +63,6 @@ async fn arbitrary_address_refused() -> Result {
         service("good", allowed.addr)?,
         service("bad", forbidden.addr)?,
         at("bad-unix", "unix:/run/other.sock")?,
-        at("metadata", &format!("meta.svc.local:{port}"))?,
     ];
     let parts = Parts {
         network: Arc::new(network.clone()),
@@ -81,9 +80,6 @@ async fn arbitrary_address_refused() -> Result {
         format!("[::ffff:7f00:2]:{port}"),
         format!("[::]:{port}"),
         format!("0.0.0.0:{port}"),
-        "169.254.169.254:80".into(),
-        "10.0.0.1:22".into(),
-        "255.255.255.255:80".into(),
         "unix:/run/other.sock".into(),
         format!("unix:{socket}x"),
         format!("unix:/{socket}"),
@@ -158,13 +154,7 @@ async fn arbitrary_address_refused() -> Result {
             Err(Reason::NotAllowed),
         ),
         ("plain.example.com", &["::1"], port, Err(Reason::NotAllowed)),
-        (
-            "plain.example.com",
-            &["169.254.169.254"],
-            port,
-            Err(Reason::NotAllowed),
-        ),
-        // An allowed name may resolve to this host, but never to the address of the host's credentials.
+        // An allowed name may resolve to this host, but not to an address that needs a rule of its own.
         ("a.svc.local", &["127.0.0.1"], port, Ok(&here)),
         ("a.b.svc.local", &["::ffff:127.0.0.1"], port, Ok(&here)),
         ("A.SVC.local.", &["127.0.0.1"], port, Ok(&here)),
@@ -174,34 +164,8 @@ async fn arbitrary_address_refused() -> Result {
             other,
             Err(Reason::NotAllowed),
         ),
-        (
-            "a.svc.local",
-            &["169.254.169.254"],
-            port,
-            Err(Reason::NotAllowed),
-        ),
-        (
-            "a.svc.local",
-            &["::ffff:169.254.169.254"],
-            port,
-            Err(Reason::NotAllowed),
-        ),
-        ("a.svc.local", &["fe80::1"], port, Err(Reason::NotAllowed)),
-        (
-            "a.svc.local",
-            &["fd00:ec2::254"],
-            port,
-            Err(Reason::NotAllowed),
-        ),
         ("a.svc.local", &["0.0.0.0"], port, Err(Reason::NotAllowed)),
         ("a.svc.local", &["::"], port, Err(Reason::NotAllowed)),
-        ("a.svc.local", &["224.0.0.1"], port, Err(Reason::NotAllowed)),
-        (
-            "a.svc.local",
-            &["255.255.255.255"],
-            port,
-            Err(Reason::NotAllowed),
-        ),
         // The pattern matches subdomains only.
         ("svc.local", &["127.0.0.2"], port, Err(Reason::NotAllowed)),
         (
@@ -226,21 +190,15 @@ async fn arbitrary_address_refused() -> Result {
         // If there are several addresses, only allowed ones are dialled, in any order.
         (
             "mixed.example.com",
-            &["169.254.169.254", "127.0.0.2", "127.0.0.1"],
+            &["127.0.0.2", "127.0.0.1"],
             port,
             Ok(&here),
         ),
         (
             "mixed.svc.local",
-            &["169.254.169.254", "127.0.0.1", "fe80::1"],
+            &["0.0.0.0", "127.0.0.1", "::"],
             port,
             Ok(&here),
-        ),
-        (
-            "mixed.svc.local",
-            &["169.254.169.254", "fe80::1"],
-            port,
-            Err(Reason::NotAllowed),
         ),
         ("nowhere.svc.local", &[], port, Err(Reason::ResolveFailed)),
     ];
@@ -279,9 +237,9 @@ async fn arbitrary_address_refused() -> Result {
     network.forget();
     network.name(
         "rebind.example.com",
-        &[&["127.0.0.1"], &["127.0.0.2"], &["169.254.169.254"]],
+        &[&["127.0.0.1"], &["127.0.0.2"], &["::1"]],
     );
-    network.name("rebind.svc.local", &[&["127.0.0.1"], &["169.254.169.254"]]);
+    network.name("rebind.svc.local", &[&["127.0.0.1"], &["0.0.0.0"]]);
     for (host, results) in [
         (
             "rebind.example.com",
@@ -304,15 +262,6 @@ async fn arbitrary_address_refused() -> Result {
         network.resolved().len() == 5,
         "resolved {:?}",
         network.resolved()
-    );
-
-    // The same rules apply to the address of a service.
-    network.name("meta.svc.local", &[&["169.254.169.254"]]);
-    ensure!(dial(&proxy, "a1", "service:metadata").await? == Err(Reason::NotAllowed));
-    ensure!(
-        network.dialled() == [here, here],
-        "dialled {:?}",
-        network.dialled()
     );
     ensure!(forbidden.accepted() == 0, "a forbidden target was reached");
 

@@ -29,7 +29,7 @@ fn tunnels_are_created_changed_and_deleted() -> Result {
         "tunnel",
         "upsert",
         "b.example.com",
-        "10.0.0.4:2023,lb.b.example.com",
+        "127.0.0.4:2023,lb.b.example.com",
     ];
     let (text, _) = site.node(&upsert, 0)?;
     ensure!(
@@ -48,7 +48,7 @@ fn tunnels_are_created_changed_and_deleted() -> Result {
         "b.example.com",
         "permanent",
         "all",
-        "10.0.0.4:2023,lb.b.example.com:7443",
+        "127.0.0.4:2023,lb.b.example.com:7443",
     ] {
         ensure!(row.contains(cell), "{row}");
     }
@@ -76,7 +76,7 @@ fn tunnels_are_created_changed_and_deleted() -> Result {
         "tunnel",
         "upsert",
         "b.example.com",
-        "10.0.0.5",
+        "127.0.0.5",
         "--count",
         "3",
         "--label",
@@ -98,14 +98,14 @@ fn tunnels_are_created_changed_and_deleted() -> Result {
     );
     let (text, _) = site.node(&upsert, 0)?;
     ensure!(
-        text.contains("addresses 10.0.0.5:7443 -> 10.0.0.4:2023,lb.b.example.com:7443; count 3 -> 0; labels changed"),
+        text.contains("addresses 127.0.0.5:7443 -> 127.0.0.4:2023,lb.b.example.com:7443; count 3 -> 0; labels changed"),
         "{text}"
     );
 
     // The tunnel survives a restart of the proxy.
     site.stop()?;
     site.start(STORE)?;
-    site.node(&["tunnel", "upsert", "c.example.com", "10.0.0.6"], 0)?;
+    site.node(&["tunnel", "upsert", "c.example.com", "127.0.0.6"], 0)?;
     ensure!(list(&site)?.tunnels.len() == 2);
     let (status, _) = site.node(&["status"], 0)?;
     ensure!(status.contains("stored in redb:"), "{status}");
@@ -146,7 +146,7 @@ fn tunnels_are_created_changed_and_deleted() -> Result {
                 && line.contains("c.example.com")
         })
         .context("no log line for the deletion")?;
-    for part in ["audit", "admin listener", "10.0.0.6:7443", "after=\"-\""] {
+    for part in ["audit", "admin listener", "127.0.0.6:7443", "after=\"-\""] {
         ensure!(line.contains(part), "{line}");
     }
     site.stop()
@@ -161,7 +161,7 @@ fn a_tunnel_expires_after_its_time_to_live() -> Result {
             "tunnel",
             "upsert",
             "b.example.com",
-            "10.0.0.4",
+            "127.0.0.4",
             "--ttl",
             "2s",
         ],
@@ -183,12 +183,13 @@ async fn every_address_is_validated() -> Result {
     site.start(STORE)?;
     let upsert =
         |addresses: &str| ["tunnel", "upsert", "b.example.com", addresses].map(str::to_owned);
-    let args =
-        upsert("10.0.0.4:2023,10.0.0.5:99999,good.example.com,,2001:db8::7,10.0.0.4:2023,0.0.0.0");
+    let args = upsert(
+        "127.0.0.4:2023,127.0.0.5:99999,good.example.com,,2001:db8::7,127.0.0.4:2023,0.0.0.0",
+    );
     let args: Vec<&str> = args.iter().map(String::as_str).collect();
     let (_, error) = site.node(&args, 2)?;
     for (at, what) in [
-        (2, "10.0.0.5:99999"),
+        (2, "127.0.0.5:99999"),
         (4, "it is empty"),
         (5, "2001:db8::7"),
         (6, "same as address 1"),
@@ -252,7 +253,7 @@ async fn every_address_is_validated() -> Result {
 fn invalid_arguments_are_reported_before_connecting() -> Result {
     let site = TunnelAdmin::new(&[])?;
     for (args, what) in [
-        (&["upsert", "b", "10.0.0.4"][..], "cluster"),
+        (&["upsert", "b", "127.0.0.4"][..], "cluster"),
         (&["upsert", "b.example.com"], "ADDR"),
         (&["upsert", "b.example.com", "x", "--ttl", "1s"], "expiry"),
         (&["upsert", "b.example.com", "x", "--ttl", "soon"], "--ttl"),
@@ -314,7 +315,7 @@ fn errors_without_a_store_name_the_remedy() -> Result {
 fn a_damaged_store_is_a_clear_error() -> Result {
     let mut site = TunnelAdmin::new(&[])?;
     site.start(STORE)?;
-    site.node(&["tunnel", "upsert", "b.example.com", "10.0.0.4"], 0)?;
+    site.node(&["tunnel", "upsert", "b.example.com", "127.0.0.4"], 0)?;
     site.stop()?;
     let path = site.path().join("state").join("store.redb");
     let intact = std::fs::read(&path)?;

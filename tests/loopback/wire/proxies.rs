@@ -238,11 +238,6 @@ async fn requests(connection: &Connection, target: &str) -> Result {
         encoded(&dial("asked", "127.0.0.1:1")?)?,
         "agent.allow",
     ));
-    cases.push((
-        "metadata",
-        encoded(&dial("asked", "169.254.169.254:80")?)?,
-        "agent.allow",
-    ));
     for (what, bytes, why) in cases {
         let (mut send, mut recv) = connection.open_bi().await?;
         let _ = send.write_all(&bytes).await;

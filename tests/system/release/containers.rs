@@ -96,7 +96,7 @@ impl Lan {
         let host = Namespace::new("host")?;
         let own = format!("{address}/24");
         self.switch
-            .join(&port, "169.254.0.1/32", &host, ("eth0", &own))?;
+            .join(&port, "192.0.2.1/32", &host, ("eth0", &own))?;
         self.switch.ip(&["link", "set", &port, "master", "lan"])?;
         Ok(host)
     }

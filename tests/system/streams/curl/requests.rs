@@ -185,7 +185,6 @@ async fn refusals_have_a_reason() -> Result {
         ),
         (format!("/client/nobody/http/{target}/"), "502 no_agent"),
         ("/client/a1/http/127.0.0.1:1/".into(), "403 not_allowed"),
-        ("/client/a1/http/169.254.169.254/".into(), "403 not_allowed"),
         (format!("/client/a1/http/{closed_port}/"), "502 refused"),
         (format!("/client/a1/ftp/{target}/"), "400 bad_target"),
         ("/client/a1/http/127.1:80/".into(), "400 bad_target"),
