@@ -411,12 +411,17 @@ proptest! {
 
     /// A rule covers a target if an allow list with only that rule permits it.
     #[test]
-    fn allow_rules_and_allow_lists_agree(pattern in select(&TARGET_PATTERNS[..]), target in select(&TARGETS[..])) {
-        let Ok(rule) = pattern.0.parse::<AllowRule>() else {
+    fn allow_rules_and_allow_lists_agree(pattern in select(&TARGET_PATTERNS[..]), text in select(&TARGETS[..])) {
+        let parsed = pattern.0.parse::<AllowRule>();
+        // Only grants can name services.
+        if pattern.0.starts_with("service:") {
+            prop_assert!(parsed.is_err());
             return Ok(());
-        };
-        let target: Target = target.parse().unwrap();
+        }
+        let rule = parsed?;
+        let target: Target = text.parse().unwrap();
         let covered = rule.covers(&target);
+        prop_assert_eq!(covered, pattern.1.contains(&text));
         let list: AllowList = [rule].into_iter().collect();
         prop_assert_eq!(covered, match &target {
             Target::Address(address) => list.permits_address(*address),
