@@ -137,8 +137,7 @@ class SmallManual(unittest.TestCase):
         self.work = Path(self.enterContext(TemporaryDirectory()))
         self.docs = self.work / "docs"
         self.docs.mkdir()
-        # book.toml names the last two.
-        pages = ["page.md", "MONITORING.md", "OPERATIONS.md"]
+        pages = ["page.md", "other.md"]
         (self.docs / "README.md").write_text("## Part\n\n" + "".join(f"| [Page]({page}) |\n" for page in pages))
         for page in pages:
             (self.docs / page).touch()
@@ -152,8 +151,8 @@ class SmallManual(unittest.TestCase):
         self.assertRaisesRegex(BuildError, "no row for new.md", self.build, "")
 
     def test_missing_page_fails(self) -> None:
-        (self.docs / "MONITORING.md").unlink()
-        self.assertRaisesRegex(BuildError, "MONITORING.md", self.build, "")
+        (self.docs / "other.md").unlink()
+        self.assertRaisesRegex(BuildError, "other.md", self.build, "")
 
     def test_placeholder_outside_code_fails(self) -> None:
         self.assertRaisesRegex(BuildError, "<name>", self.build, "Write user:<name> here.")
