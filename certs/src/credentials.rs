@@ -5,7 +5,6 @@ mod error;
 mod former;
 mod pem;
 
-use std::any::Any;
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -43,7 +42,6 @@ pub struct Credentials {
     selected: usize,
     ca_path: PathBuf,
     cert_path: PathBuf,
-    attachment: Option<Arc<dyn Any + Send + Sync>>,
 }
 
 impl Credentials {
@@ -127,17 +125,6 @@ impl Credentials {
         let [ca, cert, key] = [ca, cert, key].map(|content| Pem::new(file, content));
         let enrolment = cert.certificates()?.first().and_then(Enrolment::of);
         Self::check_with(TrustAnchors::read(ca)?, file, cert, key, enrolment)
-    }
-
-    /// The former name of [`Self::from_embedded_pem`].
-    #[deprecated(note = "use `from_embedded_pem`")]
-    pub fn from_pem_of(
-        file: &Path,
-        ca: &[u8],
-        cert: &[u8],
-        key: &[u8],
-    ) -> Result<Self, CredentialsError> {
-        Self::from_embedded_pem(file, ca, cert, key)
     }
 
     /// Checks that the certificate and the authority are valid at this time.
@@ -273,19 +260,6 @@ impl Credentials {
         roots.map(|root| root.subject_public_key_info.as_ref())
     }
 
-    /// Stores settings that were loaded together with these credentials.
-    #[doc(hidden)]
-    pub fn attach(&mut self, settings: Arc<dyn Any + Send + Sync>) {
-        self.attachment = Some(settings);
-    }
-
-    /// Returns the settings of [`Self::attach`], if they have this type.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn attachment<T: Any + Send + Sync>(&self) -> Option<Arc<T>> {
-        self.attachment.clone()?.downcast().ok()
-    }
-
     /// Returns another certificate and key with these authorities.
     pub(crate) fn with_certificate(
         &self,
@@ -351,7 +325,6 @@ impl Credentials {
             selected: 0,
             ca_path: ca.to_owned(),
             cert_path: cert.path.to_owned(),
-            attachment: None,
         };
         credentials.check_chain()?;
         Ok(credentials)

@@ -120,16 +120,6 @@ impl ForeignAuthority {
         Ok(())
     }
 
-    /// The former name of [`Self::verify_client`].
-    #[deprecated(note = "use `verify_client`")]
-    pub fn judge_client(
-        &self,
-        chain: &[CertificateDer<'_>],
-        now: UnixTime,
-    ) -> Result<(), rustls::Error> {
-        self.verify_client(chain, now)
-    }
-
     /// Verifies a chain, leaf first, of a server that must be a proxy of this cluster.
     ///
     /// # Errors
@@ -144,16 +134,6 @@ impl ForeignAuthority {
         self.anchors
             .verify_server(leaf, intermediates, &name, now)?;
         Ok(())
-    }
-
-    /// The former name of [`Self::verify_server`].
-    #[deprecated(note = "use `verify_server`")]
-    pub fn judge_server(
-        &self,
-        chain: &[CertificateDer<'_>],
-        now: UnixTime,
-    ) -> Result<(), rustls::Error> {
-        self.verify_server(chain, now)
     }
 
     pub(crate) fn anchors(&self) -> &TrustAnchors {

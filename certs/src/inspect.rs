@@ -98,12 +98,6 @@ impl Inspection {
         })
     }
 
-    /// The former name of [`Self::from_der`].
-    #[deprecated(note = "use `from_der`")]
-    pub fn of(certificate: &CertificateDer<'_>) -> Result<Self, InspectError> {
-        Self::from_der(certificate)
-    }
-
     /// [`Self::not_before`] as text, in UTC.
     #[must_use]
     pub fn valid_from(&self) -> String {

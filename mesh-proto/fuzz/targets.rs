@@ -22,7 +22,7 @@ use mesh_proto::name::{
 use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
 use mesh_proto::routes::{Limits, PeerRoutes};
-use mesh_proto::target::{DialTarget, HostName, Target, TargetRange, UnixPath};
+use mesh_proto::target::{DialTarget, HostName, IpProtocol, Target, TargetRange, UnixPath};
 use mesh_proto::time::Time;
 use mesh_proto::tunnel::{DialAddress, Tunnel};
 use mesh_proto::wire::acme::{AcmeReport, PeerOpening};
@@ -373,7 +373,8 @@ pub(crate) fn allow(data: &[u8]) {
         Target::Host { host, port } => {
             let link_local = SocketAddr::from(([169, 254, 169, 254], port));
             assert!(
-                list.permits_address(link_local) || !list.permits_name_address(&host, link_local),
+                list.permits_address(link_local)
+                    || !list.permits_resolved(IpProtocol::Tcp, &host, link_local),
                 "a name must not permit the metadata service"
             );
         }

@@ -66,12 +66,6 @@ impl AllowList {
     /// services of clouds: control of the name's DNS must not give access to the host's credentials.
     /// An address rule that covers the address permits it in any case.
     #[must_use]
-    pub fn permits_name_address(&self, name: &HostName, address: SocketAddr) -> bool {
-        self.permits_resolved(IpProtocol::Tcp, name, address)
-    }
-
-    /// Like [`permits_name_address`](Self::permits_name_address), for either protocol.
-    #[must_use]
     pub fn permits_resolved(
         &self,
         protocol: IpProtocol,

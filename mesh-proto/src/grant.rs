@@ -37,13 +37,6 @@ use crate::principal::Principal;
 use crate::target::{IpProtocol, Target};
 use crate::text::quote;
 
-/// The former name of [`DialScope`].
-#[deprecated(note = "use `DialScope`")]
-pub use self::DialScope as Whose;
-/// The former name of [`PrincipalPattern`].
-#[deprecated(note = "use `PrincipalPattern`")]
-pub type WhoPattern = PrincipalPattern;
-
 labels! {
     /// A permission.
     #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -60,10 +53,6 @@ labels! {
     pub const ALL;
 }
 
-/// Alias of [`Permission`].
-#[deprecated(note = "use `Permission`")]
-pub use Permission as May;
-
 /// A text that is not the name of a [`Permission`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("\"{value}\" is not a permission; write read, dial, tunnel or admin")]
@@ -71,10 +60,6 @@ pub struct UnknownPermission {
     /// The rejected text, escaped and truncated to 80 characters.
     pub value: String,
 }
-
-/// Alias of [`UnknownPermission`].
-#[deprecated(note = "use `UnknownPermission`")]
-pub type UnknownMay = UnknownPermission;
 
 impl fmt::Display for Permission {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -357,18 +342,6 @@ impl Policy {
                 why: missing.diagnosis().to_string(),
                 missing: missing.grant,
             })
-    }
-
-    /// The former name of [`Self::may_dial_in_scope`].
-    #[deprecated(note = "use `may_dial_in_scope`")]
-    pub fn may_dial_of(
-        &self,
-        principal: &Principal,
-        scope: DialScope<'_>,
-        agent: &AgentRef,
-        target: &Target,
-    ) -> Result<(), Denied> {
-        self.may_dial_in_scope(principal, scope, agent, target)
     }
 
     /// Whether the principal has this permission at all. [`Policy::may_dial`] checks for which agents

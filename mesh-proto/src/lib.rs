@@ -87,15 +87,9 @@ pub use grant::{
     AgentPattern, Denied, Grant, InvalidPattern, Permission, Policy, PrincipalPattern,
     TargetPattern, UnknownPermission,
 };
-#[allow(deprecated)]
-pub use grant::{May, UnknownMay};
 pub use name::{
     AgentRef, Cluster, Generation, Group, InvalidName, NodeName, ServiceName, TokenName,
 };
 pub use principal::{InvalidPrincipal, Principal};
 pub use refusal::Reason;
 pub use target::{DialTarget, HostName, InvalidTarget, IpProtocol, Target, UnixPath};
-
-/// The former name of [`PrincipalPattern`].
-#[deprecated(note = "use `PrincipalPattern`")]
-pub type WhoPattern = PrincipalPattern;

@@ -90,13 +90,6 @@ use crate::rng::SeededRng;
 use crate::time::Time;
 use crate::wire::{MemberHead, Profile, ProfileError, RoutesHead};
 
-/// The former name of [`PeerAdmission`].
-#[deprecated(note = "use `PeerAdmission`")]
-pub use self::PeerAdmission as Standing;
-/// The former name of [`KnownMember`].
-#[deprecated(note = "use `KnownMember`")]
-pub type Known = KnownMember;
-
 /// How many competing claims a proxy outbids before it yields its name.
 ///
 /// Two clones each receive reports of their own name and epoch with the other's revision or profile. Such a report is a
@@ -290,12 +283,6 @@ impl Membership {
     pub fn profile_changed(&mut self, now: Time, peer: Profile) -> PeerAdmission {
         self.tick(now);
         self.update_peer(peer, false)
-    }
-
-    /// The former name of [`Self::profile_changed`].
-    #[deprecated(note = "use `profile_changed`")]
-    pub fn told(&mut self, now: Time, peer: Profile) -> PeerAdmission {
-        self.profile_changed(now, peer)
     }
 
     /// Handles the end of the last connection to the peer of this name, whatever the cause. The peer is suspected at

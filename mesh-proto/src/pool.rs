@@ -109,19 +109,6 @@ use rebalance::Rebalancing;
 pub use release::ReleaseReason;
 pub use rendezvous::{rank, sticky_score};
 
-/// The former name of [`DialDestination`].
-#[deprecated(note = "use `DialDestination`")]
-pub use self::DialDestination as Whom;
-/// The former name of [`JitterSource`].
-#[deprecated(note = "use `JitterSource`")]
-pub use self::JitterSource as Draw;
-/// The former name of [`ReleaseReason`].
-#[deprecated(note = "use `ReleaseReason`")]
-pub use self::ReleaseReason as LetGo;
-/// The former name of [`ReachedProxy`].
-#[deprecated(note = "use `ReachedProxy`")]
-pub type Reached = ReachedProxy;
-
 /// An open connection. It claims its proxy in the tracker until it is released or falls silent, or until a connection
 /// to a newer start of the proxy replaces it.
 #[derive(Debug)]

@@ -195,13 +195,6 @@ impl Tunnel {
             && self.labels == other.labels
     }
 
-    /// The former name of [`Self::has_same_spec`].
-    #[deprecated(note = "use `has_same_spec`")]
-    #[must_use]
-    pub fn wishes_the_same(&self, other: &Self) -> bool {
-        self.has_same_spec(other)
-    }
-
     /// The key of a cluster's tunnel in the store.
     #[must_use]
     pub fn key(cluster: &Cluster) -> String {

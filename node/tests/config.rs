@@ -10,8 +10,8 @@ use std::path::{Path, PathBuf};
 
 use certs::{Authority, Kind, Request, Validity};
 use node::config::{
-    AdminListen, ConfigErrors, IngressAuth, IngressKind, Loaded, NodeConfig, Place, ProxyConfig,
-    Role, Sources, load,
+    AdminListen, ConfigErrors, IngressAuth, Loaded, NodeConfig, Place, ProxyConfig, Role, Sources,
+    load,
 };
 use tempfile::TempDir;
 
@@ -134,8 +134,24 @@ pub(crate) fn pairs(pairs: &[(&str, &str)]) -> Vec<(String, String)> {
         .collect()
 }
 
+pub(crate) fn role_config(loaded: Loaded) -> NodeConfig {
+    loaded.into_settings().0.base
+}
+
+/// Returns the whole identities of the deny list.
+pub(crate) fn denied(loaded: &Loaded) -> Vec<String> {
+    let deny = loaded.clone().into_settings().0.deny;
+    let mut identities = Vec::new();
+    for entry in &deny.entries {
+        if let mesh_config::DenyEntry::Identity(who) = entry {
+            identities.push(who.to_string());
+        }
+    }
+    identities
+}
+
 pub(crate) fn proxy(loaded: Loaded) -> ProxyConfig {
-    match loaded.config {
+    match role_config(loaded) {
         NodeConfig::Proxy(proxy) => *proxy,
         NodeConfig::Agent(_) => panic!("an agent"),
     }
@@ -217,8 +233,8 @@ fn valid_files_load_and_show_themselves() {
             load(&file(again)).unwrap_or_else(|errors| panic!("{name}:\n{shown}\n{errors}"));
         assert_eq!(reloaded.to_toml().unwrap(), shown, "{name}");
         assert_eq!(
-            format!("{:?}", reloaded.config),
-            format!("{:?}", loaded.config),
+            format!("{:?}", role_config(reloaded)),
+            format!("{:?}", role_config(loaded.clone())),
             "{name}"
         );
         for secret in ["0123456789abcdef", "PRIVATE KEY", "BEGIN"] {
@@ -465,7 +481,7 @@ fn flags_alone_are_a_complete_config() {
         ..Sources::default()
     })
     .unwrap();
-    let NodeConfig::Agent(agent) = loaded.config else {
+    let NodeConfig::Agent(agent) = role_config(loaded) else {
         panic!("a proxy")
     };
     assert_eq!(agent.common.name.as_str(), "a1");
@@ -663,12 +679,11 @@ fn paths_are_relative_to_the_file_and_secrets_are_read() {
         tokens.hosts,
         ["mesh.example.com", "203.0.113.10", "2001:db8::10"]
     );
-    assert_eq!(tokens.tls.as_ref().unwrap().not_after, 4_000_000_000);
+    assert_eq!(tokens.certificates[0].tls.not_after, 4_000_000_000);
+    let upstream_ca = tokens.kind_keys.upstream_ca.as_ref().unwrap();
+    assert_eq!(upstream_ca.certificates().len(), 1);
     assert!(
-        matches!(&tokens.kind, IngressKind::Http { upstream_ca: Some(authorities) } if authorities.len() == 1)
-    );
-    assert!(
-        matches!(&certificates.auth, IngressAuth::ClientCa(authorities) if authorities.len() == 1)
+        matches!(&certificates.auth, IngressAuth::ClientCa(authorities) if authorities.certificates().len() == 1)
     );
     let admin = proxy.common.admin.unwrap();
     assert_eq!(
@@ -723,15 +738,8 @@ fn denied_identities_default_to_the_own_cluster() {
     let loaded = files
         .load(&format!("{PROXY}deny = \"denied.txt\"\n"))
         .unwrap();
-    let denied: Vec<String> = loaded
-        .config
-        .common()
-        .denied
-        .iter()
-        .map(ToString::to_string)
-        .collect();
     assert_eq!(
-        denied,
+        denied(&loaded),
         [
             "spiffe://example.com/proxy/proxy-1",
             "spiffe://example.com/user/alice",
@@ -803,7 +811,7 @@ fn a_file_store_is_in_the_state_directory() {
     let files = Files::new();
     let with =
         |text: &str| format!("{PROXY}[proxy]\nstate_dir = \"state\"\n[store]\nurl = {text:?}\n");
-    let url = |text: &str| match files.load(&with(text)).map(|loaded| loaded.config) {
+    let url = |text: &str| match files.load(&with(text)).map(role_config) {
         Ok(NodeConfig::Proxy(proxy)) => proxy.store.map(|url| files.masked(&url.to_string())),
         Ok(NodeConfig::Agent(_)) => None,
         Err(errors) => Some(files.masked(&errors.to_string())),

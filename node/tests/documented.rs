@@ -79,7 +79,6 @@ async fn nodes_without_listeners(settings: Settings, registry: metrics::Registry
     parts.registry = registry.clone();
     let proxy = Proxy::from_settings(settings.clone(), parts).await?;
     let _: admin_api::Status = proxy.reports().status();
-    let _: mesh_tunnel::report::Status;
     let _: (SocketAddr, Vec<SocketAddr>) = (proxy.quic_addr(), proxy.ingress_addrs());
 
     let mut parts = AgentParts::new();

@@ -45,7 +45,7 @@ struct Source {
     /// The path below the root of its crate.
     path: PathBuf,
     folder: String,
-    /// The text without comments, tests, and re-exports of `compat`.
+    /// The text without comments and tests.
     code: String,
 }
 
@@ -69,11 +69,7 @@ fn sources(directory: &str) -> Vec<Source> {
             let text = fs::read_to_string(whole).unwrap();
             let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap();
             let is_code = |line: &&str| !line.trim().starts_with("//");
-            let is_released_path = |line: &&str| line.starts_with("pub use crate::compat::");
-            let lines = code
-                .lines()
-                .filter(is_code)
-                .filter(|line| !is_released_path(line));
+            let lines = code.lines().filter(is_code);
             let folder = path.iter().next().unwrap().to_str().unwrap();
             sources.push(Source {
                 folder: folder.trim_end_matches(".rs").to_owned(),

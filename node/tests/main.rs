@@ -3,7 +3,6 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
 
 mod chart;
-#[allow(deprecated, reason = "checks the released fields of `Loaded`")]
 mod config;
 mod documented;
 mod documents;
@@ -12,7 +11,5 @@ mod layout;
 mod library;
 mod metric_tables;
 mod profiles;
-#[allow(deprecated, reason = "checks the released fields of `Loaded`")]
 mod saved;
-#[allow(deprecated, reason = "checks the released fields of `Loaded`")]
 mod transport;

@@ -4,7 +4,7 @@
 use std::fs;
 use std::path::Path;
 
-use mesh_config::api::admin_api::KnownKind;
+use mesh_config::api::admin_api::ProblemKind;
 use mesh_quic::metric::{Label, Row, Table};
 
 /// The most values of a label that its cell lists.
@@ -47,7 +47,7 @@ fn metric_row(table: &Table, row: &Row) -> String {
     )
 }
 
-fn problem_row(kind: KnownKind) -> String {
+fn problem_row(kind: ProblemKind) -> String {
     let role = kind.reporter().as_str();
     format!(
         "| `{}` | {role} | {} |\n",
@@ -74,7 +74,7 @@ fn the_manual_has_the_declared_metrics_and_problems() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/metrics.md");
     let written = fs::read_to_string(&path).unwrap();
     let mut page = written.clone();
-    let problems: String = KnownKind::with_series().map(problem_row).collect();
+    let problems: String = ProblemKind::with_series().map(problem_row).collect();
     replace_rows(&mut page, "Problems", &problems);
     for heading in tables().map(|table| table.heading) {
         let rows: String = tables()

@@ -3,9 +3,9 @@
 
 use std::fs;
 
-use node::config::{IngressAuth, IngressKind, Loaded, ProxyConfig, Sources, load};
+use node::config::{IngressAuth, Loaded, Sources, load};
 
-use crate::config::{Files, file, pairs, proxy};
+use crate::config::{Files, denied, file, pairs, proxy, role_config};
 
 const TOKEN: &str = "0123456789abcdef0123456789abcdef";
 
@@ -70,21 +70,16 @@ fn load_all(files: &Files) -> Loaded {
 }
 
 /// Checks the values from the files, not only that the files were accepted.
-fn check(proxy: &ProxyConfig, form: &str) {
-    let denied: Vec<String> = proxy
-        .common
-        .denied
-        .iter()
-        .map(ToString::to_string)
-        .collect();
+fn check(loaded: Loaded, form: &str) {
     assert_eq!(
-        denied,
+        denied(&loaded),
         [
             "spiffe://example.com/agent/a7",
             "spiffe://example.com/user/bob"
         ],
         "{form}"
     );
+    let proxy = proxy(loaded);
     let expected = proxy.expected_agents.iter();
     let expected: Vec<&str> = expected.map(|name| name.as_str()).collect();
     assert_eq!(expected, ["a1", "a2"], "{form}");
@@ -95,10 +90,8 @@ fn check(proxy: &ProxyConfig, form: &str) {
         panic!("{form}: no tokens")
     };
     assert_eq!(tokens.matches(TOKEN.as_bytes()).unwrap().as_str(), "ci");
-    let IngressKind::Http { upstream_ca } = &ingress.kind else {
-        panic!("{form}: not http")
-    };
-    assert_eq!(upstream_ca.as_ref().unwrap().len(), 2, "{form}");
+    let upstream_ca = ingress.kind_keys.upstream_ca.as_ref().unwrap();
+    assert_eq!(upstream_ca.certificates().len(), 2, "{form}");
     assert_eq!(proxy.common.name.as_str(), "proxy-1", "{form}");
 }
 
@@ -130,7 +123,7 @@ fn text_formats_do_not_change_the_meaning() {
             let text = fs::read_to_string(files.path(kind)).unwrap();
             fs::write(files.path(kind), change(&text)).unwrap();
         }
-        check(&proxy(load_all(&files)), form);
+        check(load_all(&files), form);
     }
 }
 
@@ -144,7 +137,7 @@ fn utf16_does_not_change_the_meaning() {
             let utf16: Vec<u8> = text.encode_utf16().flat_map(to_bytes).collect();
             fs::write(files.path(kind), utf16).unwrap();
         }
-        check(&proxy(load_all(&files)), "UTF-16");
+        check(load_all(&files), "UTF-16");
     }
 }
 
@@ -232,13 +225,16 @@ fn join_files_accept_the_same_formats() {
     ] {
         fs::write(files.path("a1.join"), form).unwrap();
         let loaded = load(&sources).unwrap();
-        assert_eq!(loaded.config.common().name.as_str(), "a1");
+        assert_eq!(role_config(loaded).common().name.as_str(), "a1");
     }
     // PowerShell saves the output of `mesh certs bundle` in this encoding.
     let marked = format!("\u{feff}{text}");
     let utf16: Vec<u8> = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
     fs::write(files.path("a1.join"), utf16).unwrap();
-    assert_eq!(load(&sources).unwrap().config.common().name.as_str(), "a1");
+    assert_eq!(
+        role_config(load(&sources).unwrap()).common().name.as_str(),
+        "a1"
+    );
 }
 
 /// Misspelled variables would otherwise have no effect without any message.

@@ -15,8 +15,8 @@ fn load_with(files: &Files, quic: &str, env: &[(&str, &str)]) -> Result<Loaded, 
     })
 }
 
-fn http_proxy(loaded: &Loaded) -> Option<&HttpProxy> {
-    loaded.extensions.transport.http_proxy.as_ref()
+fn http_proxy(loaded: &Loaded) -> Option<HttpProxy> {
+    loaded.clone().into_settings().0.transport.http_proxy
 }
 
 #[test]
@@ -54,7 +54,7 @@ fn first_source_of_an_http_proxy_applies() {
         let loaded = load_with(&files, quic, &env).unwrap();
         let proxy = http_proxy(&loaded);
         assert_eq!(
-            proxy.map(|it| (it.origin(), it.address())),
+            proxy.as_ref().map(|it| (it.origin(), it.address())),
             expected,
             "{quic} {env:?}"
         );

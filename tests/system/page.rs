@@ -21,6 +21,7 @@ use mesh_harness::processes::Fleet;
 use mesh_harness::services::Service;
 use mesh_harness::{Result, depth, http, probe};
 use node::Agent;
+use node::agent::AgentParts;
 use node::config::{AdminConfig, AdminListen, IngressAuth, ProxyConfig, QuicConfig, TokenTable};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::task::JoinSet;
@@ -98,7 +99,7 @@ async fn proxies(pki: &Pki) -> Result<Vec<Node>> {
     for proxy in &proxies {
         let proxy = proxy.as_proxy()?;
         probe::until("all peers are connected", || {
-            let peers = proxy.peers();
+            let peers = proxy.reports().peers();
             peers.len() == 2 && peers.iter().all(|peer| peer.connection.is_some())
         })
         .await?;
@@ -122,7 +123,7 @@ async fn agents(pki: &Pki, proxies: &[Node], echo: &Service, size: usize) -> Res
             };
             let mut config = agent_config(pki, &name, &addresses, &allow)?;
             reduce_traffic(&mut config.common.quic);
-            agents.push(Agent::start(config).await?);
+            agents.push(Agent::from_settings(config.into(), AgentParts::new())?);
         }
         for agent in &agents[first..] {
             let mut connected = agent.connected();

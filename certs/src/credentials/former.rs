@@ -117,7 +117,6 @@ impl Credentials {
         (other.identity == self.identity).then(|| Self {
             stored: self.stored.clone(),
             selected: index,
-            attachment: self.attachment.clone(),
             ..other
         })
     }

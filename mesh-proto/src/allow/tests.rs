@@ -177,22 +177,22 @@ fn a_name_rule_does_not_permit_metadata_addresses() {
     ] {
         let resolved_address = address(resolved);
         assert_eq!(
-            allow.permits_name_address(&name("db.local"), resolved_address),
+            allow.permits_resolved(IpProtocol::Tcp, &name("db.local"), resolved_address),
             by_name,
             "{resolved}"
         );
         assert_eq!(
-            both.permits_name_address(&name("db.local"), resolved_address),
+            both.permits_resolved(IpProtocol::Tcp, &name("db.local"), resolved_address),
             by_address,
             "{resolved}"
         );
         // An address rule permits the address whatever the name.
         assert!(
-            wide.permits_name_address(&name("other.local"), resolved_address),
+            wide.permits_resolved(IpProtocol::Tcp, &name("other.local"), resolved_address),
             "{resolved}"
         );
         assert!(
-            !allow.permits_name_address(&name("other.local"), resolved_address),
+            !allow.permits_resolved(IpProtocol::Tcp, &name("other.local"), resolved_address),
             "{resolved}"
         );
     }

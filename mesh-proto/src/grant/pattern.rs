@@ -248,13 +248,6 @@ impl AgentPattern {
         })))
     }
 
-    /// The former name of [`Self::from_scope`].
-    #[deprecated(note = "use `from_scope`")]
-    #[must_use]
-    pub fn exactly_of(scope: DialScope<'_>) -> Self {
-        Self::from_scope(scope)
-    }
-
     /// Whether the pattern matches the agent, at a proxy of the cluster `own`. An agent of that cluster
     /// matches equally with and without the cluster's name.
     #[must_use]

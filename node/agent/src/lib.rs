@@ -17,7 +17,6 @@
 #[path = "../../fuzz/target_macro.rs"]
 mod target_macro;
 
-mod compat;
 mod context;
 mod identity;
 mod report;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use mesh_config::api::admin_api::{
-    AgentStatusFields, ConfiguredServiceFields, DenyMatches, KnownKind, Problem, Status,
+    AgentStatusFields, ConfiguredServiceFields, DenyMatches, Problem, ProblemKind, Status,
     StatusFields, Traffic,
 };
 use mesh_config::{DenyEntry, InvalidDenyEntry};
@@ -141,7 +141,7 @@ impl AgentReporter {
         if !self.is_leaving() && counts.connected < counts.desired {
             let why = failing.map_or_else(String::new, |why| format!(": {why}"));
             problems.push(Problem::new(
-                KnownKind::Connections,
+                ProblemKind::Connections,
                 format!(
                     "connected to {} of {} proxies{why}",
                     counts.connected, counts.desired
@@ -182,7 +182,7 @@ impl AgentReporter {
 
 fn failover_problem(Failover { from, to }: Failover) -> Problem {
     Problem::new(
-        KnownKind::FailedOver,
+        ProblemKind::FailedOver,
         format!(
             "failed over to another zone: the nearest connected proxy, {}, is {} ms away, and {} was {} ms away",
             to.0,

@@ -33,7 +33,7 @@ use axum::Router;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodFilter, get, on};
-use mesh_config::{AdminListen, CommonSpec, MetricsConfig};
+use mesh_config::{AdminListen, CommonConfig, MetricsConfig};
 use mesh_io::http::serve;
 pub(crate) use mesh_io::http::serve::CLOSE_GRACE;
 use mesh_io::tasks::Tasks;
@@ -47,8 +47,6 @@ use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::api::routes as api;
 use self::clients::{AdminPort, AdminSocket};
-#[allow(deprecated)]
-pub use self::drain::DrainAsk;
 pub use self::drain::{DrainControl, DrainStateError};
 use self::guard::{AdminAuth, Guard, protect_socket};
 pub(crate) use self::page::routes as page;
@@ -204,7 +202,7 @@ impl BoundListener for AdminSocket {
 }
 
 /// Binds the configured listeners on `runtime`.
-pub(crate) async fn bind(config: &CommonSpec, runtime: &Handle) -> Result<Listeners, AdminError> {
+pub(crate) async fn bind(config: &CommonConfig, runtime: &Handle) -> Result<Listeners, AdminError> {
     let _entered = runtime.enter();
     let control = ListenerControl::new(config);
     Ok(Listeners {

@@ -10,7 +10,6 @@
 )]
 
 pub mod admin;
-mod compat;
 mod credentials;
 mod enrol;
 mod reload;
@@ -22,7 +21,6 @@ use std::path::Path;
 use std::sync::{Arc, LazyLock};
 
 use axum::Router;
-use certs::Credentials;
 use mesh_agent::{Agent, AgentParts};
 use mesh_config::{RoleSpec, Settings};
 use mesh_io::clock::WallClock;
@@ -40,8 +38,6 @@ use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
 use self::admin::{AdminError, DrainControl, Readiness};
-#[allow(deprecated, reason = "the paths are released")]
-pub use self::compat::{build, build_extended, build_with};
 pub use self::enrol::report_expiry;
 pub use self::enrol::{EnrolError, enrol};
 use self::reload::LiveChangeCheck;
@@ -140,8 +136,6 @@ pub struct Bound {
     servers: Tasks,
     stop_servers: CancellationToken,
     drain: DrainControl,
-    /// The credentials of the last settings, whether or not the node has renewed them.
-    pub(crate) supplied_credentials: Arc<Credentials>,
 }
 
 #[derive(Debug)]
@@ -181,7 +175,6 @@ pub async fn start_with_socket(
     if let Some(path) = default_socket {
         listeners.add_default_socket(path, &runtimes.admin);
     }
-    let supplied_credentials = settings.credentials().clone();
     let (role, readiness, node) = match settings.0.into_role() {
         RoleSpec::Proxy(spec) => {
             let parts = ProxyParts {
@@ -278,7 +271,6 @@ pub async fn start_with_socket(
         servers,
         stop_servers,
         drain,
-        supplied_credentials,
     })
 }
 
@@ -329,12 +321,6 @@ impl Bound {
     /// [`Bound::notice`] returns.
     pub async fn drain_requested(&self) {
         self.drain.requested().await;
-    }
-
-    /// Alias of [`Bound::drain_requested`].
-    #[deprecated(note = "use `drain_requested`")]
-    pub async fn drain_asked(&self) {
-        self.drain_requested().await;
     }
 
     /// Runs the first part of a requested drain: the node serves everything, but `/readyz` fails. Returns `false`

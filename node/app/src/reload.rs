@@ -7,7 +7,7 @@ use std::sync::Arc;
 use certs::{Credentials, Identity};
 use mesh_config::snapshot::name_in_copy;
 use mesh_config::{
-    AuthFile, AuthFiles, CommonSpec, ConfigErrors, DenyList, Reloaded, RoleSpec, Settings,
+    AuthFile, AuthFiles, CommonConfig, ConfigErrors, DenyList, Reloaded, RoleSpec, Settings,
 };
 use mesh_io::live::Live;
 use mesh_link::observe::log::Log;
@@ -71,21 +71,13 @@ impl Bound {
     /// # Errors
     /// Returns a [`ReloadError`] if the settings do not fit the running node.
     pub fn apply(&mut self, settings: Settings) -> Result<Reloaded, ReloadError> {
-        let credentials = settings.credentials().clone();
-        let reloaded = self.reload_handle().apply(settings)?;
-        self.supplied_credentials = credentials;
-        Ok(reloaded)
+        self.reload_handle().apply(settings)
     }
 
     /// Records that new settings could not be loaded, so that the node's status and metrics show a failed reload until
     /// [`Bound::apply`] succeeds. Returns the error of that reload.
     pub fn reject(&self, errors: ConfigErrors) -> ReloadError {
         self.reload_handle().reject(errors)
-    }
-
-    /// Replaces the text that [`Parts::config_text`](super::Parts::config_text) set.
-    pub fn set_config_text(&self, text: String) {
-        self.config_text.replace(text);
     }
 
     #[doc(hidden)]
@@ -247,7 +239,7 @@ impl ReloadHandle {
         Ok(reloaded)
     }
 
-    fn common(&self) -> CommonSpec {
+    fn common(&self) -> CommonConfig {
         match &self.role {
             RoleHandle::Proxy(proxy) => proxy.settings.config().common.clone(),
             RoleHandle::Agent(agent) => agent.config().common.clone(),

@@ -12,7 +12,7 @@ use certs::PEM_BYTES_MAX;
 use super::secret::{TOKENS_FILE_BYTES_MAX, remaining_tokens};
 use super::sections::authorities::remaining_authorities;
 use super::snapshot::{SharedFiles, name_in_copy};
-use super::{AuthFile, AuthSpec, ConfigErrors, IngressAuth, NodeSpec, Resolved, RoleConfig, input};
+use super::{AuthFile, ConfigErrors, IngressAuth, NodeSpec, Resolved, RoleConfig, input};
 
 const LOG_TARGET: &str = "node::config::auth_files";
 
@@ -89,12 +89,17 @@ impl AuthFiles {
         limited
     }
 
-    fn limit(&self, auth: &AuthSpec) -> Option<AuthSpec> {
+    fn limit(&self, auth: &IngressAuth) -> Option<IngressAuth> {
         let text = self.0.get(&file_of(auth)?)?;
         match auth {
-            AuthSpec::Tokens(tokens) => Some(AuthSpec::Tokens(tokens.limited_to(text).into())),
-            AuthSpec::ClientCa(list) => Some(AuthSpec::ClientCa(list.limited_to(text))),
-            AuthSpec::Open | AuthSpec::Users | AuthSpec::Login(_) | AuthSpec::Sso(_) => None,
+            IngressAuth::Tokens(tokens) => {
+                Some(IngressAuth::Tokens(tokens.limited_to(text).into()))
+            }
+            IngressAuth::ClientCa(list) => Some(IngressAuth::ClientCa(list.limited_to(text))),
+            IngressAuth::Open
+            | IngressAuth::Users
+            | IngressAuth::Login(_)
+            | IngressAuth::Sso(_) => None,
         }
     }
 }
@@ -103,12 +108,12 @@ impl<C: RoleConfig> NodeSpec<C> {
     /// Returns the files from which the tokens and the authorities of clients were loaded.
     pub fn auth_files(&self) -> BTreeSet<AuthFile> {
         let admin = self.common().admin.as_ref();
-        let admin = admin.map(|admin| AuthSpec::from(admin.auth.clone()));
-        let ingresses = self.ingresses.iter().map(|ingress| &ingress.auth);
+        let admin = admin.map(|admin| &admin.auth);
+        let ingresses = self.ingresses().iter().map(|ingress| &ingress.auth);
         let sites = self.sites.iter().filter_map(|site| site.auth.as_ref());
         ingresses
             .chain(sites)
-            .chain(&admin)
+            .chain(admin)
             .filter_map(file_of)
             .collect()
     }
@@ -116,8 +121,8 @@ impl<C: RoleConfig> NodeSpec<C> {
     /// Limits the tokens and the authorities of clients to those that `files` contain. Returns whether that is a change.
     pub fn limit_auth(&mut self, files: &AuthFiles) -> bool {
         // Thousands of ingresses and sites can share a list, so each one is limited once.
-        let mut results: BTreeMap<AuthFile, Vec<(AuthSpec, AuthSpec)>> = BTreeMap::new();
-        let mut limit = |auth: &mut AuthSpec| {
+        let mut results: BTreeMap<AuthFile, Vec<(IngressAuth, IngressAuth)>> = BTreeMap::new();
+        let mut limit = |auth: &mut IngressAuth| {
             let Some(file) = file_of(auth) else { return };
             let results = results.entry(file.clone()).or_default();
             if let Some((_, limited)) = results.iter().find(|(known, _)| is_same_list(known, auth))
@@ -131,17 +136,17 @@ impl<C: RoleConfig> NodeSpec<C> {
                 results.push((std::mem::replace(auth, limited.clone()), limited));
             }
         };
-        let ingresses = self.ingresses.iter_mut().map(|ingress| &mut ingress.auth);
+        let ingresses = self
+            .base
+            .ingresses_mut()
+            .iter_mut()
+            .map(|ingress| &mut ingress.auth);
         let sites = Arc::make_mut(&mut self.sites).iter_mut();
         ingresses
             .chain(sites.filter_map(|site| site.auth.as_mut()))
             .for_each(|auth| edit_list(auth, &mut limit));
         if let Some(admin) = &mut self.base.common_mut().admin {
-            let mut auth = admin.auth.clone().into();
-            limit(&mut auth);
-            if let AuthSpec::Tokens(tokens) = auth {
-                admin.auth = IngressAuth::Tokens(tokens);
-            }
+            limit(&mut admin.auth);
         }
         let is_changed = results.values().flatten().any(|(old, new)| old != new);
         if is_changed && (self.sharing.loaded.is_some() || self.sharing.own.is_some()) {
@@ -170,37 +175,39 @@ impl<C: RoleConfig> NodeSpec<C> {
 }
 
 /// Edits `auth`, or the tokens that it has beside logins.
-fn edit_list(auth: &mut AuthSpec, edit: &mut impl FnMut(&mut AuthSpec)) {
-    let AuthSpec::Sso(sso) = auth else {
+fn edit_list(auth: &mut IngressAuth, edit: &mut impl FnMut(&mut IngressAuth)) {
+    let IngressAuth::Sso(sso) = auth else {
         return edit(auth);
     };
-    if let Some(mut list) = sso.tokens.clone().map(AuthSpec::Tokens) {
+    if let Some(mut list) = sso.tokens.clone().map(IngressAuth::Tokens) {
         edit(&mut list);
         Arc::make_mut(sso).tokens = list.tokens().cloned();
     }
 }
 
-fn file_of(auth: &AuthSpec) -> Option<AuthFile> {
+fn file_of(auth: &IngressAuth) -> Option<AuthFile> {
     match auth {
-        AuthSpec::Tokens(_) | AuthSpec::Sso(_) => auth.tokens()?.file.clone().map(AuthFile::Tokens),
-        AuthSpec::ClientCa(list) => Some(AuthFile::ClientCa(list.file()?.to_owned())),
-        AuthSpec::Open | AuthSpec::Users | AuthSpec::Login(_) => None,
+        IngressAuth::Tokens(_) | IngressAuth::Sso(_) => {
+            auth.tokens()?.file.clone().map(AuthFile::Tokens)
+        }
+        IngressAuth::ClientCa(list) => Some(AuthFile::ClientCa(list.file()?.to_owned())),
+        IngressAuth::Open | IngressAuth::Users | IngressAuth::Login(_) => None,
     }
 }
 
-fn entry_count(auth: &AuthSpec) -> usize {
+fn entry_count(auth: &IngressAuth) -> usize {
     match auth {
-        AuthSpec::Tokens(tokens) => tokens.len(),
-        AuthSpec::ClientCa(list) => list.certificates().len(),
-        AuthSpec::Open | AuthSpec::Users | AuthSpec::Login(_) | AuthSpec::Sso(_) => 0,
+        IngressAuth::Tokens(tokens) => tokens.len(),
+        IngressAuth::ClientCa(list) => list.certificates().len(),
+        IngressAuth::Open | IngressAuth::Users | IngressAuth::Login(_) | IngressAuth::Sso(_) => 0,
     }
 }
 
 /// Compares by address, because equal lists can differ in their withdrawn entries.
-fn is_same_list(one: &AuthSpec, other: &AuthSpec) -> bool {
+fn is_same_list(one: &IngressAuth, other: &IngressAuth) -> bool {
     match (one, other) {
-        (AuthSpec::Tokens(one), AuthSpec::Tokens(other)) => Arc::ptr_eq(one, other),
-        (AuthSpec::ClientCa(one), AuthSpec::ClientCa(other)) => one.is_clone_of(other),
+        (IngressAuth::Tokens(one), IngressAuth::Tokens(other)) => Arc::ptr_eq(one, other),
+        (IngressAuth::ClientCa(one), IngressAuth::ClientCa(other)) => one.is_clone_of(other),
         _ => false,
     }
 }

@@ -22,7 +22,9 @@ use super::checker::Checker;
 use super::digests::without_host;
 use super::rights::{listed, texts};
 use super::secret::{Digest, digest_of, digest_of_parts};
-use super::{AgentSpec, AuthSpec, NodeSpec, ProxySpec, Reloaded, RoleConfig, RoleSpec, Settings};
+use super::{
+    AgentSpec, IngressAuth, NodeSpec, ProxySpec, Reloaded, RoleConfig, RoleSpec, Settings,
+};
 
 /// The sections that a follower takes from its source.
 const SHARED_SECTIONS: [&str; 2] = ["ingress", "site"];
@@ -159,7 +161,7 @@ impl Input {
             input.add(&format!("set {set}"), listed(members));
         }
         if let Some(admin) = &spec.base.common().admin {
-            input.add_auth("admin", &admin.auth.clone().into());
+            input.add_auth("admin", &admin.auth);
         }
         Some(input)
     }
@@ -169,13 +171,13 @@ impl Input {
         self.values.push(digest_of_parts(parts.into_iter()));
     }
 
-    fn add_auth(&mut self, name: &str, auth: &AuthSpec) {
+    fn add_auth(&mut self, name: &str, auth: &IngressAuth) {
         let list = if let Some(tokens) = auth.tokens() {
             let known = self.lists.entry(Arc::as_ptr(tokens).addr());
             *known.or_insert_with(|| {
                 digest_of_parts(texts(tokens.names()).iter().map(String::as_bytes))
             })
-        } else if let AuthSpec::ClientCa(authorities) = auth {
+        } else if let IngressAuth::ClientCa(authorities) = auth {
             let certificates = authorities.certificates();
             let known = self.lists.entry(certificates.as_ptr().addr());
             *known.or_insert_with(|| digest_of_parts(certificates.iter().map(AsRef::as_ref)))

@@ -88,13 +88,6 @@ macro_rules! stored_keys {
                 })*
             }
 
-            /// Takes the values in which `after` differs from `before`.
-            pub(crate) fn follow(&mut self, before: &Self, after: &Self) {
-                $(if before.$key != after.$key {
-                    self.$key.clone_from(&after.$key);
-                })*
-            }
-
             /// Returns the name and the text of each key that does not have its default.
             pub(crate) fn texts(&self) -> Vec<(&'static str, String)> {
                 let (defaults, mut texts) = (Self::default(), Vec::new());
@@ -115,14 +108,14 @@ macro_rules! stored_keys {
 /// | `optional` | `name: Type = default => setting` | yes | yes |
 /// | `other_keys` | `name: Type => setting` | yes | no |
 /// | `other_fields` | `name: Type` | no | yes |
+/// | `default_fields` | `name: Type = default` | no | yes |
 ///
-/// An entry of `optional` needs no other code. The section's module converts `other_keys` to
-/// `other_fields`, and reloads those. A released struct gets no new field, so its section is `stored in` a second
-/// struct, which has the entries of `other_keys` with a default.
+/// An entry of `optional` needs no other code. The section's module converts `other_keys` to `other_fields` and
+/// `default_fields`, and reloads those. It passes the former to `build`, and assigns the latter afterwards.
 macro_rules! settings {
     (
         $(#[$attribute:meta])*
-        pub struct $config:ident from $section:ident $(, stored in $keys:ident)?;
+        pub struct $config:ident from $section:ident;
         $(required {
             $($(#[doc = $req_doc:literal])+ $req:ident: $req_type:ty => $req_setting:expr,)*
         })?
@@ -131,16 +124,18 @@ macro_rules! settings {
         })?
         $(other_keys { $($other_keys:tt)* })?
         $(other_fields { $($(#[$field_doc:meta])+ $field:ident: $field_type:ty,)* })?
+        $(default_fields { $($(#[$preset_doc:meta])+ $preset:ident: $preset_type:ty = $preset_value:expr,)* })?
     ) => {
         $(#[$attribute])*
         pub struct $config {
             $($($(#[doc = $req_doc])+ pub $req: $req_type,)*)?
             $($($(#[doc = $opt_doc])+ pub $opt: $opt_type,)*)?
             $($($(#[$field_doc])+ pub $field: $field_type,)*)?
+            $($($(#[$preset_doc])+ pub $preset: $preset_type,)*)?
         }
 
         $crate::declare::section! {
-            $section $(, stored in $keys)? {
+            $section {
                 $($($(#[doc = $req_doc])+ $req: $req_type => $req_setting,)*)?
                 $($($(#[doc = $opt_doc])+ $opt: $opt_type => $opt_setting.or($default),)*)?
                 $($($other_keys)*)?
@@ -154,17 +149,19 @@ macro_rules! settings {
                     $($($req: self.$req?,)*)?
                     $($($opt: self.$opt?,)*)?
                     $($($field,)*)?
+                    $($($preset: $preset_value,)*)?
                 })
             }
         }
 
         #[allow(dead_code, reason = "some configs have no constructor, or are reloaded as a whole")]
         impl $config {
-            fn with_defaults($($($req: $req_type,)*)? $($($field: $field_type,)*)?) -> Self {
+            pub(super) fn with_defaults($($($req: $req_type,)*)? $($($field: $field_type,)*)?) -> Self {
                 Self {
                     $($($req,)*)?
                     $($($opt: $default,)*)?
                     $($($field,)*)?
+                    $($($preset: $preset_value,)*)?
                 }
             }
 

@@ -173,14 +173,6 @@ impl DenyList {
         Self::from_entries(self.entries.iter().chain(trusted).cloned().collect()).to_text()
     }
 
-    /// Returns the identities that are denied with all their certificates.
-    pub(crate) fn identities(&self) -> impl Iterator<Item = &Identity> {
-        self.entries.iter().filter_map(|entry| match entry {
-            DenyEntry::Identity(who) => Some(who),
-            DenyEntry::IssuedBefore(..) | DenyEntry::Serial(_) | DenyEntry::EnrolledBy(_) => None,
-        })
-    }
-
     /// Whether an identity is denied with all its certificates.
     pub fn has_identity(&self, who: &Identity) -> bool {
         let entry = DenyEntry::Identity(who.clone());

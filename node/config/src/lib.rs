@@ -11,7 +11,6 @@
 //! | module | contents |
 //! |---|---|
 //! | `sections` | **the declaration of every key**, and the rules between keys |
-//! | [`model`] | the released structs |
 //! | `spec`, `settings` | all settings of a node as one value; its public form |
 //! | `deny_list`, `http_proxy` | the entries of `tls.deny`; the HTTP proxy of a node |
 //! | `cores` | the number of shards that suits the host |
@@ -35,7 +34,6 @@
 //! | `default_state` | the state directory of a node whose config names none |
 //! | [`setup_layout`] | where `mesh setup` keeps the CA and the join files |
 //! | [`store_url`], [`jws`], `quic_limits` | the URL of a store; the keys of an identity provider; `[quic]` as limits |
-//! | [`compat`] | the released forms of settings |
 //! | [`secret`] | tables of tokens |
 //! | [`units`], `filter`, `role` | `"30s"` and `"4MiB"`, log filters, roles |
 //!
@@ -59,7 +57,6 @@ mod annotate;
 pub mod api;
 mod auth_files;
 mod checker;
-pub mod compat;
 mod config_digest;
 mod cores;
 mod declare;
@@ -83,7 +80,6 @@ mod lifetimes;
 mod load;
 mod loaded;
 mod lookalikes;
-pub mod model;
 mod origins;
 mod parse;
 mod plan;
@@ -105,7 +101,6 @@ pub mod store_url;
 pub mod syntax;
 mod templates;
 mod tolerance;
-#[doc(hidden)]
 pub mod units;
 mod values;
 mod yaml;
@@ -139,7 +134,6 @@ pub use load::{
 };
 pub use load::{Sources, load_at_reload};
 pub use loaded::{Loaded, load};
-pub use model::*;
 pub use origins::Origin;
 pub use parse::split_list;
 pub use plan::ReloadPlan;
@@ -147,39 +141,40 @@ pub use reload::Reloaded;
 pub use role::Role;
 pub use schema::schema;
 pub use secret::TokenTable;
-pub use sections::RoleBase;
+pub use sections::NodeConfig;
 pub use sections::acme::{AccountBinding, AcmeSettings};
-pub use sections::agent::{AgentBase, AgentKeys};
+pub use sections::admin::{AdminConfig, AdminListen, MetricsConfig};
+pub use sections::agent::{AgentConfig, ServiceConfig};
 pub use sections::agent_choice::{AgentChoice, Preference};
-pub use sections::auth::{AuthFile, AuthSpec};
+pub use sections::auth::{AuthFile, IngressAuth};
 pub use sections::authorities::Authorities;
 pub use sections::backend::{AgentSelector, AliasRule, Backend, KnownClusters, ProxyVersion};
 pub use sections::clients::{ClientNetworks, RefusedAddress};
-pub use sections::common::CommonSpec;
+pub use sections::common::CommonConfig;
 pub use sections::error_page::{ErrorPage, InvalidErrorPage, Placeholder};
 pub use sections::header_edits::HeaderEdits;
 pub use sections::health::HealthCheck;
 pub use sections::https_ingress::https_ingresses;
-pub(crate) use sections::ingress::ListenerKeys;
+pub use sections::ingress::IngressConfig;
 pub use sections::ingress_gateway::GatewayProtocol;
-pub(crate) use sections::ingress_kind::KindKeys;
 pub use sections::ingress_port::{PortSpec, UdpSpec};
-pub use sections::ingress_spec::{IngressProtocol, IngressSpec};
-pub use sections::ingress_tls::IngressCertificate;
+pub use sections::ingress_spec::{IngressKind, IngressProtocol};
+pub use sections::ingress_tls::{IngressCertificate, IngressTls};
 pub use sections::kubernetes_access::AccessRule;
 pub use sections::listeners::{ListenRange, listens_at};
-pub use sections::log::LOG_FILE_BYTES_DEFAULT;
+pub use sections::log::{LOG_FILE_BYTES_DEFAULT, LogConfig, LogFormat};
 pub use sections::login::LoginService;
-pub use sections::proxy::{ProxyBase, ProxyKeys};
+pub use sections::proxy::{DuplicateNames, ProxyConfig};
+pub use sections::quic::{Congestion, QuicConfig};
 pub use sections::renewal::RenewalSettings;
 pub use sections::renewal::{CredentialFiles, DEFAULT_SIGNER, Enrolled, ReplacedCertificates};
 pub use sections::saved::{MountedSecret, RENEWED_FILE_PREFIX, StateFile, renewed_file_name};
 pub use sections::site::{KeyPin, Site, SiteScheme, TargetIdentity, TargetTlsName};
 pub use sections::site_auth::{LoginUrl, SsoAuth, SsoEntry};
 pub use sections::sso::{GroupRule, JobRule, RequiredClaims, SecretFile, SsoKeys};
-pub(crate) use sections::stored::NodeKeys;
 pub use sections::tls::expired_text;
 pub use sections::transport::{TransportMode, TransportSettings, WebSocketListen};
+pub use sections::trust::TrustConfig;
 pub use sections::volume::PodVolumeAccess;
 pub use sections::volume::VolumeConfig;
 pub use sections::workload::SessionsConfig;
@@ -188,6 +183,3 @@ pub use settings::{RoleStartError, Settings};
 pub use sharing::Sharing;
 pub use spec::{AgentSpec, NodeSpec, ProxySpec, RoleConfig, RoleSpec};
 pub use values::allow_rule_warning;
-
-#[allow(deprecated, reason = "the path is released")]
-pub use crate::compat::Extensions;

@@ -15,7 +15,7 @@ use super::layers::Layers;
 use super::origins::{Origin, Origins};
 use super::role::Role;
 use super::sections::renewal::ReplacedCertificates;
-use super::sections::{self, ROOT, RoleBase};
+use super::sections::{self, NodeConfig, ROOT};
 use super::settings::Settings;
 use super::sharing::{self, Sharing};
 use super::show::InDeclaredOrder;
@@ -309,7 +309,7 @@ fn load_tolerantly(
     let loaded =
         into_resolved(check(&written.report.omitted_keys())).or_else(|_| into_resolved(written));
     match loaded {
-        Ok(mut loaded) if matches!(loaded.settings.0.base, RoleBase::Agent(_)) => {
+        Ok(mut loaded) if matches!(loaded.settings.0.base, NodeConfig::Agent(_)) => {
             // The correction may be in a file that only an omitted key names.
             loaded.files.extend_from_slice(errors.files());
             loaded.files.sort();
@@ -328,7 +328,7 @@ fn into_resolved(checked: CheckedLayers) -> Result<Resolved, ConfigErrors> {
         return Err(report.into_errors().and(checked.misspelt));
     };
     let mut warnings = checked.warnings;
-    if let RoleBase::Proxy(proxy) = &spec.base {
+    if let NodeConfig::Proxy(proxy) = &spec.base {
         warnings.extend(spec.sharing.warnings(proxy));
     }
     let http_proxy = spec.transport.http_proxy.as_ref();
@@ -349,7 +349,7 @@ fn into_resolved(checked: CheckedLayers) -> Result<Resolved, ConfigErrors> {
 /// The merged layers, and the findings of all checks.
 struct CheckedLayers {
     /// Valid only if the report has no errors.
-    spec: Option<NodeSpec<RoleBase>>,
+    spec: Option<NodeSpec<NodeConfig>>,
     values: Value,
     origins: Origins,
     texts: ConfigTexts,
@@ -390,7 +390,7 @@ fn check_layers(
     check.begin_sharing(copy);
     let mut spec = sections::read(&mut check);
     if let Some(spec) = &mut spec
-        && let RoleBase::Proxy(proxy) = &spec.base
+        && let NodeConfig::Proxy(proxy) = &spec.base
     {
         spec.sharing = Sharing::of(&mut check, proxy, sources, &texts);
     }

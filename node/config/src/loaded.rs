@@ -1,28 +1,16 @@
 //! Loads a configuration for an embedding program.
 
-#![allow(deprecated, reason = "`Loaded` has released fields")]
-
 use std::path::PathBuf;
 
 use serde_json::Value;
 
 use super::load::{EffectiveConfig, Resolved, Sources, resolve};
-use super::{ConfigErrors, Extensions, NodeConfig, Settings};
+use super::{ConfigErrors, Settings};
 
 /// A validated configuration.
 #[derive(Debug, Clone)]
 pub struct Loaded {
-    /// A view of the settings. A node that is started with it alone also applies the keys that it has no fields for,
-    /// unless the program replaces the credentials. It gets none of the ingresses, sites and workloads that the view
-    /// does not show.
-    #[deprecated(
-        note = "use `into_settings`: this field omits sites, workloads, health checks, ingresses with newer keys, \
-            and the files for renewed certificates; with replaced credentials also denied certificates"
-    )]
-    pub config: NodeConfig,
-    /// The settings that `config` has no fields for.
-    #[deprecated(note = "use `into_settings`")]
-    pub extensions: Extensions,
+    settings: Settings,
     /// Warnings, one line each, with place and key.
     pub warnings: Vec<String>,
     /// Every file that was read and every directory that was listed, without duplicates: the config
@@ -43,10 +31,8 @@ pub fn load(sources: &Sources) -> Result<Loaded, ConfigErrors> {
 impl Resolved {
     /// Returns the public form.
     pub fn into_loaded(self) -> Loaded {
-        let (config, extensions) = self.settings.into_released();
         Loaded {
-            config,
-            extensions,
+            settings: self.settings,
             warnings: self.warnings.into_iter().map(|it| it.text).collect(),
             files: self.files,
             effective: self.effective,
@@ -55,10 +41,10 @@ impl Resolved {
 }
 
 impl Loaded {
-    /// Returns all settings, with the program's changes to the fields of this struct.
+    /// Returns all settings.
     #[must_use]
     pub fn into_settings(self) -> Settings {
-        Settings::from_released(self.config, self.extensions)
+        self.settings
     }
 
     /// The effective configuration with all defaults, as a file that [`load`] reads with the same

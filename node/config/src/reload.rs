@@ -51,14 +51,6 @@ impl Reloaded {
     pub(super) fn add_restarts(&mut self, keys: Vec<String>) {
         add_new(&mut self.needs_restart, keys);
     }
-
-    /// Moves `key` to the end of the changed keys, for a released order that differs from that of the declarations.
-    pub(super) fn move_to_end(&mut self, key: &str) {
-        if let Some(position) = self.changed.iter().position(|changed| changed == key) {
-            let key = self.changed.remove(position);
-            self.changed.push(key);
-        }
-    }
 }
 
 /// By their keys in [`Reloaded`].
@@ -100,10 +92,12 @@ mod tests {
     use certs::{Authority, Credentials, Kind, Request, Validity};
     use mesh_proto::allow::AllowList;
 
-    use super::super::model::*;
     use super::super::secret::TokenTable;
     use super::*;
-    use crate::{AgentSpec, ProxySpec, RoleSpec, Settings};
+    use crate::{
+        AgentConfig, AgentSpec, IngressAuth, IngressConfig, IngressKind, IngressTls, LogFormat,
+        MetricsConfig, ProxyConfig, ProxySpec, RoleSpec, Settings,
+    };
 
     fn proxy(config: ProxyConfig) -> ProxySpec {
         match Settings::from(config).0.into_role() {
@@ -168,9 +162,7 @@ mod tests {
         new.common.quic.keepalive = Duration::from_secs(1);
         new.common.log.filter = "debug".into();
         new.common.log.format = LogFormat::Json;
-        new.common.metrics = Some(MetricsConfig {
-            listen: "127.0.0.1:9".parse().unwrap(),
-        });
+        new.common.metrics = Some(MetricsConfig::new("127.0.0.1:9".parse().unwrap()));
         new.dial_deadline = Duration::from_secs(1);
         new.peers = vec!["p2:7443".into()];
         // The first one is removed, the second one changes, the third one gets authentication, and one
@@ -208,8 +200,8 @@ mod tests {
             ingresses.map(|ingress| ingress.listen.port()).collect()
         };
         assert_eq!(listens(&applied), [3, 2, 4]);
-        assert_eq!(applied.ingresses[1].auth, tokens('b').into());
-        assert_eq!(applied.ingresses[0].auth, tokens('a').into());
+        assert_eq!(applied.ingresses[1].auth, tokens('b'));
+        assert_eq!(applied.ingresses[0].auth, tokens('a'));
         // Only changes that need a restart are reported again.
         let (_, again) = applied.apply_reload(proxy(new));
         assert_eq!(again.changed, Vec::<String>::new());
@@ -220,19 +212,17 @@ mod tests {
     fn ingress_tls_can_be_renewed_and_enabled() {
         let authority = authority();
         let own = credentials(&authority, authority.ca_pem(), Kind::Proxy);
-        let tls = |not_after| {
-            Some(IngressTls {
-                chain: own.chain().to_vec(),
-                key: Arc::new(rustls::pki_types::PrivatePkcs8KeyDer::from(vec![1]).into()),
-                not_after,
-            })
+        let tls = |not_after| IngressTls {
+            chain: own.chain().to_vec(),
+            key: Arc::new(rustls::pki_types::PrivatePkcs8KeyDer::from(vec![1]).into()),
+            not_after,
         };
         let mut now = ProxyConfig::new(own.clone(), "blue".parse().unwrap());
         now.ingresses = vec![http("127.0.0.1:1"), http("127.0.0.1:2")];
-        now.ingresses[0].tls = tls(1);
+        now.ingresses[0].set_tls(tls(1));
         let mut new = now.clone();
-        new.ingresses[0].tls = tls(2);
-        new.ingresses[1].tls = tls(2);
+        new.ingresses[0].set_tls(tls(2));
+        new.ingresses[1].set_tls(tls(2));
         let (applied, reloaded) = proxy(now).apply_reload(proxy(new));
         assert_eq!(reloaded.changed, ["ingress[0].tls", "ingress[1].tls"]);
         assert!(applied.ingresses[1].has_tls());

@@ -62,24 +62,24 @@ use mesh_proto::grant::Policy;
 use mesh_proto::name::{Cluster, NodeName};
 use mesh_proto::wire::SERVICES_MAX;
 
-use self::admin::{AdminKeys, AdminSection, MetricsKeys, MetricsSection};
-use self::agent::{AgentBase, AgentSection, ServiceKeys, ServiceSection};
+use self::admin::{AdminSection, MetricsSection};
+use self::agent::{AgentConfig, AgentSection, ServiceSection};
 use self::backend::KnownClusters;
-use self::common::CommonSpec;
+use self::common::CommonConfig;
 use self::grant::{GrantOrigins, GrantSection};
-use self::ingress::IngressSection;
+use self::ingress::{IngressConfig, IngressSection};
 use self::ingress_port::UdpSpec;
 use self::ingress_spec::IngressProtocol;
-use self::kubernetes::{KubernetesKeys, KubernetesSection};
+use self::kubernetes::KubernetesSection;
 use self::listeners::{check_conflicts, written_ports};
-use self::log::{LogKeys, LogSection};
-use self::proxy::{ProxyBase, ProxyKeys, ProxySection};
-use self::quic::{QuicConfig, QuicKeys, QuicSection};
+use self::log::LogSection;
+use self::proxy::{ProxyConfig, ProxySection};
+use self::quic::{QuicConfig, QuicSection};
 use self::sets::SetsSection;
 use self::site::{SITES_MAX, SiteSection};
 use self::sso::{SsoKeys, SsoSection};
-use self::store::{StoreKeys, StoreSection};
-use self::tls::{TlsKeys, TlsSection};
+use self::store::StoreSection;
+use self::tls::TlsSection;
 use self::transport::TransportSettings;
 use self::trust::TrustSection;
 use self::workload::{SessionsConfig, WorkloadSection};
@@ -93,26 +93,36 @@ use crate::role::Role;
 use crate::spec::{NodeSpec, ProxySpec};
 use crate::values::{name, path, table, tables, word};
 
-/// The settings of the role of a node.
+/// The configuration of a node, by role.
 #[derive(Debug, Clone)]
-pub enum RoleBase {
+pub enum NodeConfig {
     /// `role = "proxy"`.
-    Proxy(Box<ProxyBase>),
+    Proxy(Box<ProxyConfig>),
     /// `role = "agent"`.
-    Agent(Box<AgentBase>),
+    Agent(Box<AgentConfig>),
 }
 
-impl RoleBase {
+impl NodeConfig {
     /// The settings that both roles have.
-    pub fn common(&self) -> &CommonSpec {
+    #[must_use]
+    pub fn common(&self) -> &CommonConfig {
         match self {
             Self::Proxy(proxy) => &proxy.common,
             Self::Agent(agent) => &agent.common,
         }
     }
 
+    /// The listeners for users. An agent has none.
+    #[must_use]
+    pub fn ingresses(&self) -> &[IngressConfig] {
+        match self {
+            Self::Proxy(proxy) => &proxy.ingresses,
+            Self::Agent(_) => &[],
+        }
+    }
+
     /// As [`Self::common`], to change them.
-    pub fn common_mut(&mut self) -> &mut CommonSpec {
+    pub fn common_mut(&mut self) -> &mut CommonConfig {
         match self {
             Self::Proxy(proxy) => &mut proxy.common,
             Self::Agent(agent) => &mut agent.common,
@@ -190,7 +200,7 @@ section! {
 }
 
 /// Reads all sections. The result is valid only if no error was reported.
-pub(super) fn read(check: &mut Checker<'_>) -> Option<NodeSpec<RoleBase>> {
+pub(super) fn read(check: &mut Checker<'_>) -> Option<NodeSpec<NodeConfig>> {
     system::check_keys(check)?;
     // The identity comes first, because a join file sets the role and other keys.
     let mut spec = NodeSpec::new(());
@@ -201,7 +211,6 @@ pub(super) fn read(check: &mut Checker<'_>) -> Option<NodeSpec<RoleBase>> {
     let credentials = loaded.and_then(|loaded| loaded.for_role(check, role));
     let quic = RootSection::quic().read(check, "")?;
     let transport = TransportSettings::from_section(&quic);
-    spec.keys.quic = QuicKeys::of(&quic).unwrap_or_default();
     let quic = quic.validate(check, role);
     let quic_listen = quic.as_ref().map(|quic| quic.listen);
     let common = read_common(check, credentials.clone(), quic, &mut spec);
@@ -213,7 +222,7 @@ pub(super) fn read(check: &mut Checker<'_>) -> Option<NodeSpec<RoleBase>> {
     let mut listeners = Vec::new();
     if should_read(check, Role::Proxy, role) {
         let proxy = read_proxy(check, common.clone(), credentials.as_deref(), &mut spec);
-        config = proxy.map(|proxy| RoleBase::Proxy(Box::new(proxy)));
+        config = proxy.map(|proxy| NodeConfig::Proxy(Box::new(proxy)));
         transport.check_urls(check, "proxy.peers");
         listeners = ingress_listeners(check);
     }
@@ -223,17 +232,8 @@ pub(super) fn read(check: &mut Checker<'_>) -> Option<NodeSpec<RoleBase>> {
         let services = RootSection::service().read(check, "").unwrap_or_default();
         let workloads = RootSection::workload().read(check, "").unwrap_or_default();
         listeners.extend((0..services.len()).map(|index| format!("service[{index}].listen")));
-        for service in &services {
-            if let (Some(name), Some(keys)) = (&service.name, ServiceKeys::of(service)) {
-                spec.keys.service.insert(name.to_string(), keys);
-            }
-        }
         spec.checks = health::validate(check, &services);
         let kubernetes = RootSection::kubernetes().read(check, "").flatten();
-        spec.keys.kubernetes = kubernetes
-            .as_ref()
-            .and_then(KubernetesKeys::of)
-            .unwrap_or_default();
         let kubernetes = kubernetes
             .and_then(|section| section.validate(check))
             .unwrap_or_default();
@@ -252,7 +252,7 @@ pub(super) fn read(check: &mut Checker<'_>) -> Option<NodeSpec<RoleBase>> {
         {
             crate::api::kube::allow_cluster_domain(&mut agent.allow);
         }
-        config = agent.map(|agent| RoleBase::Agent(Box::new(agent)));
+        config = agent.map(|agent| NodeConfig::Agent(Box::new(agent)));
     }
     check_listeners(
         check,
@@ -262,7 +262,6 @@ pub(super) fn read(check: &mut Checker<'_>) -> Option<NodeSpec<RoleBase>> {
     );
     spec.transport = transport;
     spec.keys.root = RootKeys::read(check, "").unwrap_or_default();
-    spec.keys.tls = TlsKeys::read(check, "tls").unwrap_or_default();
     spec.renewal.signer = TlsSection::renew().read(check, "tls")?;
     role.and(config).map(|config| spec.with_base(config))
 }
@@ -341,18 +340,12 @@ fn read_common(
     credentials: Option<Arc<Credentials>>,
     quic: Option<QuicConfig>,
     spec: &mut NodeSpec<()>,
-) -> Option<CommonSpec> {
+) -> Option<CommonConfig> {
     let name = RootSection::name().read(check, "");
     let cluster = RootSection::cluster().read(check, "");
     let log = RootSection::log().read(check, "")?;
     let metrics = RootSection::metrics().read(check, "")?;
     let admin = RootSection::admin().read(check, "")?;
-    spec.keys.log = LogKeys::of(&log).unwrap_or_default();
-    spec.keys.metrics = metrics
-        .as_ref()
-        .and_then(MetricsKeys::of)
-        .unwrap_or_default();
-    spec.keys.admin = admin.as_ref().and_then(AdminKeys::of).unwrap_or_default();
     let metrics = metrics.map_or(Some(None), |metrics| metrics.build().map(Some));
     let admin = admin.map_or(Some(None), |admin| {
         admin::validate(check, "admin", admin).map(Some)
@@ -365,14 +358,14 @@ fn read_common(
             None => Some(spec.deny.clone()),
         });
 
-    let common = CommonSpec::new(credentials?);
+    let common = CommonConfig::new(credentials?);
     check_certified(check, "name", name.flatten(), &common.name);
     check_certified(check, "cluster", cluster.flatten(), &common.cluster);
     spec.deny = deny.flatten()?;
     if !check.join_records.is_empty() {
         Arc::make_mut(&mut spec.deny).signed_records = std::mem::take(&mut check.join_records);
     }
-    Some(CommonSpec {
+    Some(CommonConfig {
         quic: quic?,
         log: log.build()?,
         metrics: metrics?,
@@ -383,15 +376,14 @@ fn read_common(
 
 fn read_proxy(
     check: &mut Checker<'_>,
-    common: Option<CommonSpec>,
+    common: Option<CommonConfig>,
     own: Option<&Credentials>,
     spec: &mut NodeSpec<()>,
-) -> Option<ProxyBase> {
+) -> Option<ProxyConfig> {
     check.set_if_absent("proxy.group", proxy::DEFAULT_GROUP);
     let proxy = RootSection::proxy().read(check, "")?;
     proxy.check_rules(check);
     let store = RootSection::store().read(check, "")?;
-    spec.keys.store = store.as_ref().and_then(StoreKeys::of).unwrap_or_default();
     let store = store.map_or(Some(None), |store| store.validate(check, &proxy).map(Some));
     let dial_needs_grant = proxy.dial_needs_grant.unwrap_or_default();
     spec.has_default_identity_limit = !check.is_set(quic::IDENTITY_LIMIT_KEY);
@@ -399,8 +391,7 @@ fn read_proxy(
     let grants = validate_each("grant", grants, |table, grant| grant.validate(check, table));
     spec.grant_origins = GrantOrigins::new(check, grants.as_deref().unwrap_or_default());
     let trust = RootSection::trust().read(check, "");
-    let trust =
-        trust.and_then(|entries| trust::validate(check, entries, own, &mut spec.keys.trust));
+    let trust = trust.and_then(|entries| trust::validate(check, entries, own));
     let clusters = own.zip(trust.as_deref()).map(|(own, trust)| KnownClusters {
         own: &own.identity().cluster,
         trust,
@@ -446,13 +437,17 @@ fn read_proxy(
     if let Some(ingresses) = &ingresses {
         acme::check_rules(check, &proxy, ingresses, &spec.sites);
     }
-    let common = CommonSpec {
+    let common = CommonConfig {
         drain_deadline: proxy.drain_deadline?,
         ..common?
     };
-    spec.ingresses = ingresses?;
-    let keys = ProxyKeys::of(&proxy)?;
-    proxy.build(keys, common, grants?, store?, trust?)
+    Some(ProxyConfig {
+        ingresses: ingresses?,
+        grants: grants?,
+        store: store?,
+        trust: trust?,
+        ..proxy.build(common)?
+    })
 }
 
 /// Validates every table of `list`, also after an error; `validate` gets the full key of the table.

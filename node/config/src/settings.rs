@@ -6,17 +6,18 @@ use certs::{Authority, Credentials};
 use mesh_proto::name::NodeName;
 
 use super::{
-    DenyEntry, HttpProxy, InvalidDenyEntry, LogConfig, NodeSpec, QuicConfig, RenewalSettings, Role,
-    RoleBase, SessionsConfig, TransportMode, TransportSettings, WebSocketListen,
+    AgentConfig, DenyEntry, HttpProxy, InvalidDenyEntry, LogConfig, NodeConfig, NodeSpec,
+    ProxyConfig, QuicConfig, RenewalSettings, Role, SessionsConfig, TransportMode,
+    TransportSettings, WebSocketListen,
 };
 
 /// All settings of a node, for `app::start` and `Bound::apply`.
 ///
 /// [`Loaded::into_settings`](super::Loaded::into_settings) returns those of a config file. In code, convert a
-/// [`ProxyConfig`](super::ProxyConfig) or an [`AgentConfig`](super::AgentConfig) with `Settings::from`. The setters
-/// change the keys that these structs lack, and [`Settings::edit_config`] changes the others.
+/// [`ProxyConfig`](super::ProxyConfig) or an [`AgentConfig`](super::AgentConfig) with `Settings::from`. [`Settings::edit_config`]
+/// changes the fields of these structs, and the setters change further keys.
 #[derive(Debug, Clone)]
-pub struct Settings(#[doc(hidden)] pub NodeSpec<RoleBase>);
+pub struct Settings(#[doc(hidden)] pub NodeSpec<NodeConfig>);
 
 /// An error when a proxy or an agent starts alone. `E` is the error of its role.
 #[derive(Debug, thiserror::Error)]
@@ -30,7 +31,31 @@ pub enum RoleStartError<E> {
     Start(E),
 }
 
+impl From<NodeConfig> for Settings {
+    /// Adds the defaults of the settings that `config` has no fields for.
+    fn from(config: NodeConfig) -> Self {
+        Self(NodeSpec::new(config))
+    }
+}
+
+impl From<ProxyConfig> for Settings {
+    fn from(config: ProxyConfig) -> Self {
+        NodeConfig::Proxy(Box::new(config)).into()
+    }
+}
+
+impl From<AgentConfig> for Settings {
+    fn from(config: AgentConfig) -> Self {
+        NodeConfig::Agent(Box::new(config)).into()
+    }
+}
+
 impl Settings {
+    /// Changes the fields of the role's config, and keeps all other settings. Returns the result of `edit`.
+    pub fn edit_config<T>(&mut self, edit: impl FnOnce(&mut NodeConfig) -> T) -> T {
+        edit(&mut self.0.base)
+    }
+
     /// The role of the node.
     #[must_use]
     pub fn role(&self) -> Role {
@@ -85,7 +110,7 @@ impl Settings {
 
     /// Sets `proxy.dial_needs_grant`: whether the program and the visitors of sites and ports need a grant.
     pub fn set_dial_needs_grant(&mut self, needs_grant: bool) -> &mut Self {
-        if let RoleBase::Proxy(proxy) = &mut self.0.base {
+        if let NodeConfig::Proxy(proxy) = &mut self.0.base {
             proxy.dial_needs_grant = needs_grant;
         }
         self
@@ -94,7 +119,7 @@ impl Settings {
     /// Sets `agent.end_revoked`: whether an agent ends the streams that it no longer allows at once, and not after 60 s.
     /// A proxy always does.
     pub fn set_end_revoked(&mut self, ends: bool) -> &mut Self {
-        if let RoleBase::Agent(agent) = &mut self.0.base {
+        if let NodeConfig::Agent(agent) = &mut self.0.base {
             agent.end_revoked = ends;
         }
         self
@@ -102,7 +127,7 @@ impl Settings {
 
     /// Sets `proxy.adopt_denials`, which has no effect.
     pub fn set_adopt_denials(&mut self, adopts: bool) -> &mut Self {
-        if let RoleBase::Proxy(proxy) = &mut self.0.base {
+        if let NodeConfig::Proxy(proxy) = &mut self.0.base {
             proxy.adopt_denials = adopts;
         }
         self
@@ -166,7 +191,7 @@ impl Settings {
 
     /// Sets `agent.rebalance`: whether this agent moves connections for even shares. `None` follows its proxies.
     pub fn set_rebalance(&mut self, rebalance: Option<bool>) -> &mut Self {
-        if let RoleBase::Agent(agent) = &mut self.0.base {
+        if let NodeConfig::Agent(agent) = &mut self.0.base {
             agent.rebalance = rebalance;
         }
         self
@@ -174,7 +199,7 @@ impl Settings {
 
     /// Sets `proxy.agent_rebalance`, which this proxy announces to agents.
     pub fn set_agent_rebalance(&mut self, rebalance: bool) -> &mut Self {
-        if let RoleBase::Proxy(proxy) = &mut self.0.base {
+        if let NodeConfig::Proxy(proxy) = &mut self.0.base {
             proxy.agent_rebalance = rebalance;
         }
         self

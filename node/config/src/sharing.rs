@@ -18,7 +18,7 @@ use super::snapshot::{
     COPY_DIR, SNAPSHOT_BYTES_MAX, SavedSnapshot, SharedFiles, name_in_copy, name_within,
 };
 use super::units::format_size;
-use super::{AuthFiles, DenyEntry, ProxyBase, ProxySpec, sections, templates};
+use super::{AuthFiles, DenyEntry, ProxyConfig, ProxySpec, sections, templates};
 use mesh_proto::name::Cluster;
 
 pub(super) const SERVE_KEY: &str = "proxy.serve_config";
@@ -230,7 +230,7 @@ impl Sharing {
     /// Ends the load of a proxy's config.
     pub(super) fn of(
         check: &mut Checker<'_>,
-        proxy: &ProxyBase,
+        proxy: &ProxyConfig,
         sources: &Sources,
         configs: &ConfigTexts,
     ) -> Self {
@@ -264,7 +264,7 @@ impl Sharing {
     }
 
     /// Returns the obstacles as warnings, if the source has followers.
-    pub(super) fn warnings(&self, proxy: &ProxyBase) -> Vec<Warning> {
+    pub(super) fn warnings(&self, proxy: &ProxyConfig) -> Vec<Warning> {
         let state_dir = proxy
             .state_dir
             .as_deref()
@@ -404,7 +404,7 @@ impl ProxySpec {
 
     /// Takes all settings that a snapshot can change.
     pub fn take_access(&mut self, other: &Self) {
-        self.ingresses.clone_from(&other.ingresses);
+        self.base.ingresses.clone_from(&other.ingresses);
         self.sites = other.sites.clone();
         self.sets = other.sets.clone();
         self.grant_origins = other.grant_origins.clone();

@@ -12,15 +12,15 @@ use super::sections::grant::GrantOrigins;
 use super::sections::sets::Sets;
 use super::sections::stored::NodeKeys;
 use super::{
-    AgentBase, CommonSpec, DenyList, HealthCheck, IngressSpec, ProxyBase, Reloaded,
-    RenewalSettings, Role, RoleBase, SessionsConfig, Settings, Sharing, Site, TransportSettings,
+    AgentConfig, CommonConfig, DenyList, HealthCheck, IngressConfig, NodeConfig, ProxyConfig,
+    Reloaded, RenewalSettings, Role, SessionsConfig, Settings, Sharing, Site, TransportSettings,
 };
 
 /// The settings of a proxy.
-pub type ProxySpec = NodeSpec<ProxyBase>;
+pub type ProxySpec = NodeSpec<ProxyConfig>;
 
 /// The settings of an agent, or of the pool of a tunnel.
-pub type AgentSpec = NodeSpec<AgentBase>;
+pub type AgentSpec = NodeSpec<AgentConfig>;
 
 /// The contents of [`Settings`]. A new key needs no new field here: its declaration stores it.
 #[derive(Debug, Clone, Default)]
@@ -32,8 +32,6 @@ pub struct NodeSpec<C> {
     pub transport: TransportSettings,
     pub renewal: RenewalSettings,
     pub keys: NodeKeys,
-    /// The ingresses of a proxy, in the order of the config.
-    pub ingresses: Vec<IngressSpec>,
     /// The sites of a proxy.
     pub sites: Arc<SiteTable<Site>>,
     /// `[sets]`, for the report of a reload. The patterns that name a set contain its members.
@@ -60,26 +58,43 @@ pub enum RoleSpec {
 
 /// The settings of a role.
 pub trait RoleConfig {
-    fn common(&self) -> &CommonSpec;
-    fn common_mut(&mut self) -> &mut CommonSpec;
+    fn common(&self) -> &CommonConfig;
+    fn common_mut(&mut self) -> &mut CommonConfig;
+
+    /// An agent has none.
+    fn ingresses(&self) -> &[IngressConfig] {
+        &[]
+    }
+
+    fn ingresses_mut(&mut self) -> &mut [IngressConfig] {
+        &mut []
+    }
 }
 
-impl RoleConfig for ProxyBase {
-    fn common(&self) -> &CommonSpec {
+impl RoleConfig for ProxyConfig {
+    fn common(&self) -> &CommonConfig {
         &self.common
     }
 
-    fn common_mut(&mut self) -> &mut CommonSpec {
+    fn common_mut(&mut self) -> &mut CommonConfig {
         &mut self.common
     }
+
+    fn ingresses(&self) -> &[IngressConfig] {
+        &self.ingresses
+    }
+
+    fn ingresses_mut(&mut self) -> &mut [IngressConfig] {
+        &mut self.ingresses
+    }
 }
 
-impl RoleConfig for AgentBase {
-    fn common(&self) -> &CommonSpec {
+impl RoleConfig for AgentConfig {
+    fn common(&self) -> &CommonConfig {
         &self.common
     }
 
-    fn common_mut(&mut self) -> &mut CommonSpec {
+    fn common_mut(&mut self) -> &mut CommonConfig {
         &mut self.common
     }
 }
@@ -110,7 +125,6 @@ impl<C> NodeSpec<C> {
             transport: self.transport,
             renewal: self.renewal,
             keys: self.keys,
-            ingresses: self.ingresses,
             sites: self.sites,
             sets: self.sets,
             has_default_identity_limit: self.has_default_identity_limit,
@@ -128,8 +142,6 @@ impl<C> NodeSpec<C> {
     pub(super) fn reload_other_keys(&self, new: &mut Self, report: &mut Reloaded) {
         self.renewal.reload(&mut new.renewal, report);
         self.transport.reload(&mut new.transport, report);
-        report.move_to_end("agent.rebalance");
-        report.move_to_end("proxy.agent_rebalance");
         self.sessions.reload(&mut new.sessions, report);
         self.keys.reload(&mut new.keys, report);
         let mut changed = Vec::new();
@@ -152,29 +164,29 @@ impl NodeSpec<()> {
 impl ProxySpec {
     pub fn into_settings(self) -> Settings {
         let (base, rest) = self.split();
-        Settings(rest.with_base(RoleBase::Proxy(Box::new(base))))
+        Settings(rest.with_base(NodeConfig::Proxy(Box::new(base))))
     }
 }
 
 impl AgentSpec {
     pub fn into_settings(self) -> Settings {
         let (base, rest) = self.split();
-        Settings(rest.with_base(RoleBase::Agent(Box::new(base))))
+        Settings(rest.with_base(NodeConfig::Agent(Box::new(base))))
     }
 }
 
-impl NodeSpec<RoleBase> {
+impl NodeSpec<NodeConfig> {
     pub(crate) fn role(&self) -> Role {
         match self.base {
-            RoleBase::Proxy(_) => Role::Proxy,
-            RoleBase::Agent(_) => Role::Agent,
+            NodeConfig::Proxy(_) => Role::Proxy,
+            NodeConfig::Agent(_) => Role::Agent,
         }
     }
 
     pub fn into_role(self) -> RoleSpec {
         match self.split() {
-            (RoleBase::Proxy(base), rest) => RoleSpec::Proxy(Box::new(rest.with_base(*base))),
-            (RoleBase::Agent(base), rest) => RoleSpec::Agent(Box::new(rest.with_base(*base))),
+            (NodeConfig::Proxy(base), rest) => RoleSpec::Proxy(Box::new(rest.with_base(*base))),
+            (NodeConfig::Agent(base), rest) => RoleSpec::Agent(Box::new(rest.with_base(*base))),
         }
     }
 }

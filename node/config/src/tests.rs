@@ -21,7 +21,6 @@ mod sharing;
 mod site_auth;
 mod sites;
 mod unapplied;
-mod views;
 mod warnings;
 
 use std::path::{Path, PathBuf};

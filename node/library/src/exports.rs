@@ -1,14 +1,10 @@
 //! The stable items of the internal crates. They are listed by name, because those crates also have items that
 //! are public only for each other.
 
-#![allow(deprecated, reason = "the paths are released")]
-
 /// The HTTP listeners of a node. Both serve health and metrics. The admin listener is for operators, and also serves
 /// the admin API and its page.
 pub mod admin {
-    #[deprecated(note = "use `DrainStateError`")]
-    pub use mesh_app::admin::DrainStateError as NotNow;
-    pub use mesh_app::admin::{AdminError, DrainAsk, DrainControl, DrainStateError};
+    pub use mesh_app::admin::{AdminError, DrainControl, DrainStateError};
 }
 
 /// The types of the admin API's requests and responses, which the command line prints.
@@ -30,24 +26,11 @@ pub mod agent {
         Agent, AgentParts, Caller, ListenError, Listener, ServiceStream, StartError,
     };
     pub use mesh_pool::dialer::{DialRefused, Dialer, DialerError};
-
-    /// Dials from this agent to targets of other agents, through one of its proxies.
-    pub mod dialer {
-        pub use mesh_pool::dialer::{DialRefused, Dialer, DialerError};
-    }
-
-    #[doc(hidden)]
-    pub mod metrics {
-        pub use mesh_pool::metrics::{AgentMetrics, ConnectResult};
-    }
 }
 
 /// The composition root: starts a node with its settings, reloads it, and shuts it down in order.
 pub mod app {
-    pub use mesh_app::{
-        Bound, BuildError, EnrolError, Parts, ReloadError, Runtimes, build, build_extended,
-        build_with, enrol, start,
-    };
+    pub use mesh_app::{Bound, BuildError, EnrolError, Parts, ReloadError, Runtimes, enrol, start};
 }
 
 /// The wall clock, for the validity of certificates. Timers use the monotonic clock, so that setting the wall
@@ -59,12 +42,12 @@ pub mod clock {
 /// Loads the configuration from files, environment and flags, and validates it into [`config::Settings`].
 pub mod config {
     pub use mesh_config::{
-        AdminConfig, AdminListen, AgentConfig, CommonConfig, ConfigError, ConfigErrors, Congestion,
-        DuplicateNames, Extensions, HttpProxy, IngressAuth, IngressConfig, IngressKind, IngressTls,
-        InvalidDenyEntry, InvalidFilter, InvalidHttpProxy, Loaded, LogConfig, LogFormat,
-        MetricsConfig, NodeConfig, Origin, Place, ProxyConfig, QuicConfig, Reloaded,
-        RenewalSettings, Role, RoleStartError, ServiceConfig, SessionsConfig, Settings, Sources,
-        TokenTable, TransportMode, TransportSettings, TrustConfig, WebSocketListen, load,
+        AdminConfig, AdminListen, AgentConfig, Authorities, CommonConfig, ConfigError,
+        ConfigErrors, Congestion, DuplicateNames, HttpProxy, IngressAuth, IngressConfig,
+        IngressKind, IngressTls, InvalidDenyEntry, InvalidFilter, InvalidHttpProxy, Loaded,
+        LogConfig, LogFormat, MetricsConfig, NodeConfig, Origin, Place, ProxyConfig, QuicConfig,
+        Reloaded, RenewalSettings, Role, RoleStartError, ServiceConfig, SessionsConfig, Settings,
+        Sources, TokenTable, TransportMode, TransportSettings, TrustConfig, WebSocketListen, load,
         log_filter, schema,
     };
 
@@ -73,27 +56,11 @@ pub mod config {
         pub use mesh_config::join::JoinFile;
     }
 
-    /// The public structs of a node's configuration.
-    pub mod model {
-        pub use mesh_config::model::{
-            AdminConfig, AdminListen, AgentConfig, CommonConfig, Congestion, DuplicateNames,
-            IngressAuth, IngressConfig, IngressKind, IngressTls, LogConfig, LogFormat,
-            MetricsConfig, NodeConfig, ProxyConfig, QuicConfig, ServiceConfig, TrustConfig,
-        };
-    }
-
     /// Tokens that users present, and the files that contain them.
     pub mod secret {
         pub use mesh_config::secret::{
             TOKEN_CHARS_MAX, TOKEN_CHARS_MIN, TOKENS_FILE_BYTES_MAX, TOKENS_MAX, TokenFault,
             TokenTable, TokenTableErrors,
-        };
-    }
-
-    #[doc(hidden)]
-    pub mod units {
-        pub use mesh_config::units::{
-            DURATION_MAX, UnitError, format_duration, format_size, parse_duration, parse_size,
         };
     }
 }
@@ -111,8 +78,6 @@ pub mod log {
 /// Metrics of both roles, and helpers that create series.
 pub mod metrics {
     pub use mesh_link::observe::metrics::{MetricsError, NodeMetrics, Registry, encode};
-    #[doc(hidden)]
-    pub use mesh_link::observe::metrics::{OnEnd, StreamMeter, StreamTotals};
 }
 
 /// Sockets and name resolution, behind one trait.
@@ -125,8 +90,6 @@ pub mod net {
 
 /// The proxy accepts agents and users, and connects users to the targets of agents.
 pub mod proxy {
-    #[deprecated(note = "use `InvalidQuery`")]
-    pub use mesh_proxy::InvalidQuery as BadAsk;
     pub use mesh_proxy::{
         AgentConnection, Dialer, DialerError, DirectStream, DisconnectReason, DrainReport,
         InvalidQuery, Phase, Proxy, ProxyParts, Reports, StartError, Stream,
@@ -137,30 +100,13 @@ pub mod proxy {
         pub use mesh_proxy::ingress::IngressError;
     }
 
-    #[doc(hidden)]
-    pub mod metrics {
-        pub use mesh_proxy::{HandshakeRefusal, Path, ProxyMetrics};
-    }
-
     /// Routes dial requests to connected streams.
     pub mod router {
         pub use mesh_proxy::router::{DialError, DialRequest};
     }
 
-    /// Other names of [`AgentConnection`] and [`DisconnectReason`].
-    #[doc(hidden)]
-    pub mod session {
-        #[deprecated(note = "use `proxy::AgentConnection`")]
-        pub type Session = mesh_proxy::AgentConnection;
-        pub use mesh_proxy::DisconnectReason;
-        #[deprecated(note = "use `DisconnectReason`")]
-        pub use mesh_proxy::DisconnectReason as Ending;
-    }
-
     /// Tunnels to other clusters.
     pub mod tunnels {
-        #[doc(hidden)]
-        pub use mesh_proxy::tunnels::Tunnels;
         pub use mesh_proxy::tunnels::{TunnelRunner, TunnelState};
     }
 }
@@ -172,29 +118,6 @@ pub mod quic {
         ReadError, RecvStream, SendDatagramError, SendStream, StreamError, TunnelRecv, TunnelSend,
         TunnelStream, WriteError, stream,
     };
-    #[doc(hidden)]
-    pub use mesh_link::quic::{driver, frames, identity, stall};
-
-    #[doc(hidden)]
-    pub mod endpoint {
-        pub use mesh_link::quic::endpoint::{
-            BoundEndpoint, EndpointError, EndpointParts, Shard, agent_client_config,
-            config_for_remote, dialling, listen, outgoing, peer_client_config, server_config,
-            towards, tunnel_client_config, user_client_config,
-        };
-    }
-
-    #[doc(hidden)]
-    pub mod keys {
-        pub use mesh_link::quic::keys::{EndpointKeys, EndpointState, StateError, load};
-    }
-
-    #[doc(hidden)]
-    pub mod transport {
-        pub use mesh_link::quic::transport::{
-            STREAMS_BEFORE_HELLO, admit, connection_window_bytes, transport,
-        };
-    }
 }
 
 /// The store of tunnel resources: one trait with etcd's semantics, and two engines.
@@ -204,7 +127,7 @@ pub mod store {
     pub use mesh_store::{
         Change, Clock, ENTRIES_MAX, Entry, EtcdUrl, Event, Freshness, InvalidStoreUrl,
         KEY_BYTES_MAX, Listing, Password, RedbLimits, RedbStore, Revision, Store, StoreError,
-        StoreUrl, TTL_MAX, TlsFiles, Update, VALUE_BYTES_MAX, Watch, Watched, WatchedPrefix, open,
+        StoreUrl, TTL_MAX, TlsFiles, Update, VALUE_BYTES_MAX, Watch, WatchedPrefix, open,
     };
 }
 
@@ -216,12 +139,10 @@ pub mod trust {
 
 /// A user's client: maintains one connection to a proxy, and dials over it with the user's identity.
 pub mod user {
-    #[deprecated(note = "use `MoveReason`")]
-    pub use mesh_user::Why;
     pub use mesh_user::{
-        AdminStream, ConnectError, ConnectErrorKind, ConnectFailure, DialError, Event, Failure,
-        GaveUp, MoveReason, OnEvent, OnTransport, OtherIdentity, ReplaceReason, Request,
-        StartError, TransportEvent, UserClient, UserConfig, UserDialer, UserParts,
+        AdminStream, ConnectError, ConnectErrorKind, ConnectFailure, DialError, Event, GaveUp,
+        MoveReason, OnEvent, OnTransport, OtherIdentity, ReplaceReason, Request, StartError,
+        TransportEvent, UserClient, UserConfig, UserDialer, UserParts,
     };
 
     /// Forwards local ports to targets of agents.

@@ -27,7 +27,6 @@ mod exports;
 pub use certs;
 /// Names, targets, principals and grants.
 pub use mesh_proto as proto;
-pub use mesh_proxy::released_reports as report;
 pub use mesh_quic::random;
 
 pub use self::agent::Agent;

@@ -3,7 +3,6 @@
 #[doc(hidden)]
 pub mod endpoint;
 #[doc(hidden)]
-pub mod keys;
 pub mod state_dir;
 #[cfg(test)]
 pub(crate) mod testing;

@@ -6,7 +6,7 @@
 
 use std::net::SocketAddr;
 
-use mesh_config::api::admin_api::{KnownKind, Problem};
+use mesh_config::api::admin_api::{Problem, ProblemKind};
 use mesh_link::observe::problems::listed;
 use mesh_proto::name::NodeName;
 use parking_lot::Mutex;
@@ -42,6 +42,6 @@ impl CloneReport {
         let what = format!(
             "another process has this agent's identity, and may get its traffic: it connects from {others}, and this one from {own}"
         );
-        Some(Problem::new(KnownKind::AgentsCloned, what, REMEDY.into()))
+        Some(Problem::new(ProblemKind::AgentsCloned, what, REMEDY.into()))
     }
 }

@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use mesh_config::AgentBase;
+use mesh_config::AgentConfig;
 use mesh_io::changes::{Changes, Watcher};
 use mesh_link::quic::Connection;
 use mesh_proto::name::{Cluster, NodeName};
@@ -81,7 +81,7 @@ impl JitterSource for Jitter {
 
 impl PoolState {
     /// Creates a pool of connections to the proxies of `cluster`.
-    pub(super) fn new(config: &AgentBase, cluster: &Cluster, rng: StdRng) -> Self {
+    pub(super) fn new(config: &AgentConfig, cluster: &Cluster, rng: StdRng) -> Self {
         let pool = Pool::new(
             config.common.name.clone(),
             cluster.as_str(),

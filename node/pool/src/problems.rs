@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use mesh_config::api::admin_api::{KnownKind, Problem};
+use mesh_config::api::admin_api::{Problem, ProblemKind};
 use mesh_config::api::agent_problems::remedy;
 use mesh_io::changes::{Changes, Watcher};
 use mesh_proto::wire::problems::{AgentProblem, AgentProblems};
@@ -67,14 +67,14 @@ impl ReportedProblems {
 }
 
 /// Returns the kind under which the agent's own status shows a problem.
-const fn own_kind(problem: AgentProblem) -> KnownKind {
+const fn own_kind(problem: AgentProblem) -> ProblemKind {
     match problem {
-        AgentProblem::Config => KnownKind::Config,
-        AgentProblem::DenyList => KnownKind::DenyList,
-        AgentProblem::ProxyAddresses => KnownKind::ProxyAddresses,
-        AgentProblem::RenewalFailed | AgentProblem::SignerUnreachable => KnownKind::RenewalFailed,
-        AgentProblem::RenewalUnsaved => KnownKind::RenewalUnsaved,
-        AgentProblem::RestartPending => KnownKind::RestartPending,
-        AgentProblem::FutureCertificate => KnownKind::FutureCertificate,
+        AgentProblem::Config => ProblemKind::Config,
+        AgentProblem::DenyList => ProblemKind::DenyList,
+        AgentProblem::ProxyAddresses => ProblemKind::ProxyAddresses,
+        AgentProblem::RenewalFailed | AgentProblem::SignerUnreachable => ProblemKind::RenewalFailed,
+        AgentProblem::RenewalUnsaved => ProblemKind::RenewalUnsaved,
+        AgentProblem::RestartPending => ProblemKind::RestartPending,
+        AgentProblem::FutureCertificate => ProblemKind::FutureCertificate,
     }
 }

@@ -26,7 +26,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use mesh_config::AgentBase;
+use mesh_config::AgentConfig;
 use mesh_config::api::expiry::Lifetime;
 use mesh_io::changes::Watcher;
 use mesh_io::live::Live;
@@ -628,7 +628,7 @@ impl Drop for ProxyConnection<'_> {
 ///
 /// A notified proxy closes its idle connections through this agent. NTLM authenticates a connection and not a request,
 /// so a needless notification would end the NTLM logins of the proxy's clients.
-fn concerns_proxies(before: &AgentBase, now: &AgentBase) -> bool {
+fn concerns_proxies(before: &AgentConfig, now: &AgentConfig) -> bool {
     before.allow != now.allow
         || before.services != now.services
         || before.common.credentials.chain() != now.common.credentials.chain()

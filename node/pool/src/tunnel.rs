@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 
 use certs::ForeignAuthority;
-use mesh_config::{AgentBase, AgentSpec, DenyList};
+use mesh_config::{AgentConfig, AgentSpec, DenyList};
 use mesh_io::live::Live;
 use mesh_io::tasks::Tasks;
 use mesh_link::connect::CLOSE_GRACE;
@@ -125,7 +125,7 @@ impl TunnelPool {
     /// identity and limits.
     ///
     /// The pool keeps the addresses and the connection count with which it was started, and its deny list.
-    pub fn configure(&self, settings: impl FnOnce(AgentBase) -> AgentSpec) {
+    pub fn configure(&self, settings: impl FnOnce(AgentConfig) -> AgentSpec) {
         let base = self.context.config().base.clone();
         let new = settings(base);
         self.context.config.edit(|config| {

@@ -31,7 +31,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use mesh_config::api::admin_api::Problem;
-use mesh_config::{AcmeSettings, IngressSpec, ProxySpec};
+use mesh_config::{AcmeSettings, IngressConfig, ProxySpec};
 use mesh_io::changes::Watcher;
 use mesh_io::live::Live;
 use mesh_proto::actor::Actor;
@@ -209,7 +209,7 @@ impl Acme {
     /// Sets the names for which certificates are ordered. Each ingress has the principal of its anonymous visitors.
     pub(crate) fn configure<'a>(
         &self,
-        ingresses: impl Iterator<Item = (&'a IngressSpec, &'a Actor)>,
+        ingresses: impl Iterator<Item = (&'a IngressConfig, &'a Actor)>,
         config: &ProxySpec,
     ) {
         let sites = &config.sites;

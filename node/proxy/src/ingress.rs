@@ -32,7 +32,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use mesh_config::{ClientNetworks, IngressProtocol, IngressSpec, ListenRange, LoginUrl, Site};
+use mesh_config::{ClientNetworks, IngressConfig, IngressProtocol, ListenRange, LoginUrl, Site};
 use mesh_io::forward::{self, ForwardError};
 use mesh_io::live::Live;
 use mesh_io::net::Socket;
@@ -241,7 +241,7 @@ impl Ingress {
 /// The settings of an ingress.
 #[derive(Debug)]
 struct IngressSettings {
-    config: IngressSpec,
+    config: IngressConfig,
     /// The sites of the proxy. Only the kind `sites` serves them.
     sites: Arc<SiteTable<Site>>,
     /// That of one of these sites.

@@ -35,7 +35,6 @@ mod target_macro;
 mod access_log;
 mod acme;
 mod clients;
-mod compat;
 mod context;
 mod directory;
 mod health;
@@ -47,7 +46,6 @@ pub mod router;
 mod start;
 pub mod tunnels;
 
-use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -55,11 +53,11 @@ use std::time::Duration;
 use mesh_config::TrustConfig;
 use mesh_io::tasks::{Tasks, sleep_until};
 use mesh_link::connect::CLOSE_GRACE;
-use mesh_link::quic::keys::EndpointKeys;
 use mesh_link::trust::TrustChange;
 use mesh_proto::close::CloseCode;
 use mesh_proto::drain::{Drain, Stop};
 use mesh_proto::name::{Cluster, InvalidName, NodeName};
+use mesh_quic::keys::EndpointKeys;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -67,7 +65,6 @@ use tokio::time::Instant;
 pub use self::access_log::logins::{LoginLog, RefusedLogin, Secret};
 pub use self::clients::administer::Caller;
 use self::clients::users::UserServer;
-pub use self::compat::report as released_reports;
 pub use self::context::disconnect::DisconnectReason;
 use self::context::environment::Environment;
 use self::context::lifecycle::Lifecycle;
@@ -167,13 +164,6 @@ impl Proxy {
         self.directory.connections.all()
     }
 
-    /// Another name of [`Self::agent_connections`].
-    #[deprecated(note = "use `agent_connections`")]
-    #[must_use]
-    pub fn sessions(&self) -> Vec<Arc<AgentConnection>> {
-        self.agent_connections()
-    }
-
     /// The phase of the proxy, which decides the answer of `/readyz`.
     #[must_use]
     pub fn readiness(&self) -> watch::Receiver<Phase> {
@@ -231,22 +221,10 @@ impl Proxy {
         change
     }
 
-    /// Replaces the set of expected agents. Those that are connected to no proxy are reported as missing.
-    pub fn set_expected_agents(&self, expected: BTreeSet<NodeName>) {
-        self.directory.absent.set_expected(expected);
-    }
-
     /// The settings, which can still be changed during a drain.
     #[doc(hidden)]
     pub fn settings(&self) -> Arc<ProxySettings> {
         self.settings.clone()
-    }
-
-    /// The tunnel resources in the store, as `mesh tunnel ls` shows them; `None` without a store.
-    #[must_use]
-    pub fn tunnel_resources(&self) -> Option<mesh_config::api::admin_api::Tunnels> {
-        let resources = self.reporter.tunnels.as_ref()?;
-        Some(resources.report())
     }
 
     /// The reports of `mesh status`, `peers`, `routes` and `agents`.

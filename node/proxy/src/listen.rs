@@ -26,8 +26,8 @@ use mesh_link::observe::metrics::gauge_value;
 use mesh_link::quic::Endpoint;
 use mesh_link::quic::driver::ServerConfigs;
 use mesh_link::quic::endpoint::{self, EndpointError, EndpointParts, Shard};
-use mesh_link::quic::keys::EndpointKeys;
 use mesh_proto::wire::{ALPN_AGENT, ALPN_PEER, ALPN_USER};
+use mesh_quic::keys::EndpointKeys;
 use tokio::runtime::Handle;
 
 use self::applicants::ExpiryRecorder;

@@ -17,7 +17,7 @@ mod tasks;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use mesh_config::{ProxyBase, ProxySpec, Role, RoleSpec, RoleStartError, Settings};
+use mesh_config::{ProxyConfig, ProxySpec, Role, RoleSpec, RoleStartError, Settings};
 use mesh_io::clock::WallClock;
 use mesh_io::live::Live;
 use mesh_io::net::{BoxFuture, Network, SystemNetwork};
@@ -27,10 +27,10 @@ use mesh_link::flow::NodePorts;
 use mesh_link::hooks::Hooks;
 use mesh_link::observe::metrics::{MetricsError, NodeMetrics, shards};
 use mesh_link::quic::endpoint::EndpointError;
-use mesh_link::quic::keys::EndpointKeys;
 use mesh_link::quic::state_dir::{StateDir, StateError};
 use mesh_link::targets::AttemptLimits;
 use mesh_proto::wire::{Profile, ProfileError};
+use mesh_quic::keys::EndpointKeys;
 use mesh_quic::random::Random;
 use mesh_store::StoreError;
 use prometheus::Registry;
@@ -276,13 +276,9 @@ impl Proxy {
         let (prepared, config) = match ingresses.prepare(&config) {
             Err(error) if config.follow.is_some() && snapshots.copy().is_some() => {
                 snapshots.reject_saved(error.to_string());
-                settings.replace(
-                    None,
-                    ProxySpec {
-                        ingresses: Vec::new(),
-                        ..ProxySpec::clone(&config)
-                    },
-                );
+                let mut without_ingresses = ProxySpec::clone(&config);
+                without_ingresses.base.ingresses.clear();
+                settings.replace(None, without_ingresses);
                 (PreparedIngresses::default(), settings.config())
             }
             prepared => (prepared?, config),
@@ -391,7 +387,7 @@ impl Proxy {
 }
 
 /// Registers the metrics, and combines them with the other `parts`.
-fn environment(config: &ProxyBase, parts: &ProxyParts) -> Result<Environment, MetricsError> {
+fn environment(config: &ProxyConfig, parts: &ProxyParts) -> Result<Environment, MetricsError> {
     let node_metrics = NodeMetrics::new(&parts.registry)?;
     node_metrics.identify(&parts.registry, &config.common.credentials)?;
     shards::register(&parts.registry, &parts.shards)?;
@@ -407,7 +403,7 @@ fn environment(config: &ProxyBase, parts: &ProxyParts) -> Result<Environment, Me
 }
 
 /// The first profile of this proxy. Its addresses follow when the endpoints are bound.
-fn profile(config: &ProxyBase, epoch: u64) -> Profile {
+fn profile(config: &ProxyConfig, epoch: u64) -> Profile {
     Profile {
         name: config.common.name.clone(),
         epoch,
@@ -423,7 +419,7 @@ fn profile(config: &ProxyBase, epoch: u64) -> Profile {
 
 /// Opens the store of tunnel resources, if one is configured.
 async fn resources(
-    config: &ProxyBase,
+    config: &ProxyConfig,
     parts: &ProxyParts,
 ) -> Result<Option<Arc<Resources>>, StartError> {
     let (store, store_name) = match (&parts.hooks.store, &config.store) {

@@ -81,9 +81,5 @@ pub(crate) const PATH_REPLACED: std::io::ErrorKind = std::io::ErrorKind::Interru
 /// A socket returns this error from `poll_recv` when it can no longer reach its only peer. The endpoint then ends.
 pub(crate) const PATH_ENDED: std::io::ErrorKind = std::io::ErrorKind::ConnectionAborted;
 
-/// The former name of [`ServerConfigs`].
-#[deprecated(note = "renamed to `ServerConfigs`")]
-pub type Acceptance = ServerConfigs;
-
 #[cfg(test)]
 mod tests;

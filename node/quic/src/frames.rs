@@ -56,12 +56,6 @@ impl FrameReader {
         self.skipped_max = usize::MAX;
     }
 
-    /// The former name of [`Self::skip_without_limit`].
-    #[deprecated(note = "renamed to `skip_without_limit`")]
-    pub fn converse(&mut self) {
-        self.skip_without_limit();
-    }
-
     /// Returns the next frame of a known type. Unknown optional frames are skipped, up to a limit.
     ///
     /// # Errors

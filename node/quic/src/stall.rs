@@ -33,10 +33,6 @@ use crate::transport::STREAM_WINDOW_BYTES_MAX;
 /// Interval between checks of the streams, while they could exceed the budget.
 pub const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The former name of [`CHECK_INTERVAL`].
-#[deprecated(note = "renamed to `CHECK_INTERVAL`")]
-pub const LOOK_INTERVAL: Duration = CHECK_INTERVAL;
-
 /// Number of checks without progress after which a holding half counts as stalled.
 const STALLED_CHECKS: u64 = 2;
 
@@ -348,12 +344,6 @@ impl StallBudget {
             tokio::time::sleep(CHECK_INTERVAL).await;
             self.check();
         }
-    }
-
-    /// The former name of [`Self::enforce`].
-    #[deprecated(note = "renamed to `enforce`")]
-    pub async fn keep(self: Arc<Self>) {
-        self.enforce().await;
     }
 
     /// Returns the streams that were reset, if the last one was reset in the last five minutes.

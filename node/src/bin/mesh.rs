@@ -9,10 +9,10 @@ static ALLOCATOR: Allocator = Allocator;
 
 pub(crate) fn main() -> ExitCode {
     mesh_os::host::prepare_process();
-    match node::cli::run(node::cli::parse_with_version(mesh_commit::version!())) {
+    match mesh_cli::run(mesh_cli::parse_with_version(mesh_commit::version!())) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            node::cli::print_error(&error);
+            mesh_cli::print_error(&error);
             error.exit_code()
         }
     }

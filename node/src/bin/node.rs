@@ -1,4 +1,4 @@
-//! The binary `node`: the same program as `mesh`, under the name that release 0.1.0 had.
+//! The binary `node`: the same program as `mesh`, under its second name.
 
 use std::process::ExitCode;
 

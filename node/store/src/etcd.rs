@@ -39,11 +39,6 @@ pub struct EtcdStore {
     connection: Arc<EtcdConnection>,
 }
 
-// This type was released as safe to use across `catch_unwind`, which the locks inside it do not declare. It is safe,
-// because data behind a lock is consistent between statements.
-impl std::panic::UnwindSafe for EtcdStore {}
-impl std::panic::RefUnwindSafe for EtcdStore {}
-
 impl EtcdStore {
     /// Reads the files that the URL names. Connects with the first request.
     ///

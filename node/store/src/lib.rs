@@ -32,10 +32,6 @@ pub use mesh_link::store::{Entry, Event, Listing, Revision, Store, StoreError, W
 pub use redb::{RedbLimits, RedbStore};
 pub use watched::{Change, Freshness, Update, WatchedPrefix};
 
-/// The former name of [`WatchedPrefix`].
-#[deprecated(note = "use `WatchedPrefix`")]
-pub type Watched = WatchedPrefix;
-
 /// The maximum length of a key, in bytes, without the prefix that a store adds.
 pub const KEY_BYTES_MAX: usize = 512;
 /// The maximum size of a value, in bytes.

@@ -43,7 +43,6 @@ mod target_macro;
 mod admin_request;
 mod administer;
 mod candidates;
-mod compat;
 mod connect;
 mod connection;
 mod detour;
@@ -78,9 +77,9 @@ pub use mesh_link::connect::{ConnectError, ConnectErrorKind};
 use mesh_link::flow::NodePorts;
 use mesh_link::observe::metrics::{MetricsError, NodeMetrics};
 use mesh_link::quic::endpoint::{self, EndpointError, EndpointParts};
-use mesh_link::quic::keys::EndpointKeys;
 use mesh_link::quic::stall::StallBudget;
 use mesh_proto::resume::ORIGIN_TIMEOUT;
+use mesh_quic::keys::EndpointKeys;
 use mesh_quic::random::Random;
 use parking_lot::Mutex;
 use prometheus::Registry;
@@ -92,9 +91,6 @@ pub use self::administer::AdminStream;
 use self::connection::UserConnection;
 pub use self::dial::{DialError, Request};
 pub use self::dialer::UserDialer;
-/// An alias of [`MoveReason`].
-#[deprecated(note = "use `MoveReason`")]
-pub use self::event::MoveReason as Why;
 pub use self::event::{
     ConnectFailure, Event, MoveReason, OnEvent, OnTransport, ReplaceReason, TransportEvent,
 };
@@ -103,10 +99,6 @@ pub use self::login_end::LoginEnd;
 pub use self::notice::Notice;
 use self::resume::Pauses;
 pub use self::resume::UserStream;
-
-/// An alias of [`ConnectFailure`].
-#[deprecated(note = "use `ConnectFailure`")]
-pub type Failure = ConnectFailure;
 
 /// The configuration of a user's client.
 #[derive(Debug, Clone)]

@@ -16,7 +16,7 @@ use mesh_harness::{Result, logs, probe};
 use mesh_proto::name::Cluster;
 use mesh_proto::refusal::Reason;
 use mesh_proto::wire::{ALPN_AGENT, AgentFrame, Answer, Dial, Open};
-use node::config::{NodeConfig, Settings};
+use node::config::Settings;
 use node::proxy::tunnels::TunnelState;
 
 use crate::clusters::support::{ClusterNodes, dial};
@@ -174,12 +174,10 @@ async fn a_tunnel_leaves_a_proxy_that_is_denied() -> Result {
     let mut pair = Tunnelled::start().await?;
     let mut config = proxy_config(&pair.b.pki, "b1")?;
     config.trust = vec![trust(&pair.a.pki, &[])?];
-    for denied in [format!("{A}/proxy/a1"), format!("{B}/proxy/a2")] {
-        let denied = format!("spiffe://{denied}").parse()?;
-        config.common.denied.insert(denied);
-    }
-    let config = NodeConfig::Proxy(Box::new(config));
-    pair.b.proxies[0].0.reload(Ok(config))?;
+    let mut settings = Settings::from(config);
+    settings.deny(&format!("spiffe://{A}/proxy/a1"))?;
+    settings.deny(&format!("spiffe://{B}/proxy/a2"))?;
+    pair.b.proxies[0].0.apply(settings)?;
     pair.a.until_sessions(B, &["a2<b1"]).await?;
     pair.stop().await;
     Ok(())

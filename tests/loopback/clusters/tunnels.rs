@@ -86,11 +86,11 @@ async fn connection_count_applies_and_proxies_are_no_duplicates() -> Result {
     for proxy in &a.proxies {
         let proxy = proxy.as_proxy()?;
         ensure!(
-            proxy.status().problems.is_empty(),
+            proxy.reports().status().problems.is_empty(),
             "{:?}",
-            proxy.status().problems
+            proxy.reports().status().problems
         );
-        let route = proxy.route(&B.parse()?);
+        let route = proxy.reports().route(&B.parse()?);
         ensure!(route.holders.len() == 2, "{route:?}");
         let named = route.holders[0].sessions.iter();
         let mut named: Vec<_> = named.filter_map(|session| session.proxy.clone()).collect();

@@ -2,13 +2,13 @@
 
 use anyhow::{Context as _, ensure};
 use certs::Kind;
+use mesh_cli::checks::{Examination, Finding, Health};
 use mesh_harness::Result;
 use mesh_harness::binary;
 use mesh_harness::command_line::{agent_config, exits, proxy_config};
 use mesh_harness::ports::free_port;
 use mesh_harness::processes::{CLUSTER, Fleet};
 use mesh_harness::services::Service;
-use node::doctor::{Examination, Finding, Health};
 
 /// Runs `mesh doctor` with this config.
 pub(super) fn examine(fleet: &Fleet, config: &str, healthy: bool) -> Result<Examination> {

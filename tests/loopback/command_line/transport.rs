@@ -3,12 +3,12 @@
 use std::net::TcpListener;
 
 use anyhow::ensure;
+use mesh_cli::checks::Health;
 use mesh_harness::Result;
 use mesh_harness::binary::{self, Process};
 use mesh_harness::command_line::{agent_config, proxy_config};
 use mesh_harness::ports::free_port;
 use mesh_harness::processes::Fleet;
-use node::doctor::Health;
 
 use crate::command_line::doctor::{examine, of};
 

@@ -10,7 +10,7 @@ use mesh_harness::fleet::{Pair, http_ingress};
 use mesh_harness::http::{Answer, Client};
 use mesh_harness::pki::Pki;
 use mesh_harness::{Result, logs, probe, web};
-use node::config::{IngressAuth, IngressConfig, IngressTls, TokenTable};
+use node::config::{IngressAuth, IngressTls, TokenTable};
 use rustls::RootCertStore;
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
@@ -88,11 +88,9 @@ async fn pages_of_other_sites_are_refused() -> Result {
             ],
         ),
     ] {
-        let pair = pair_with(IngressConfig {
-            hosts,
-            ..http_ingress()
-        })
-        .await?;
+        let mut ingress = http_ingress();
+        ingress.hosts = hosts;
+        let pair = pair_with(ingress).await?;
         for (headers, status) in cases {
             let answer = ask(&pair, &path, &headers).await?;
             ensure!(
@@ -126,11 +124,9 @@ async fn tokens_are_asked_for_and_kept() -> Result {
         "ci:{TOKEN}\n# other:\nops:another-token-of-24-chars\n"
     ))?;
     let auth = IngressAuth::Tokens(Arc::new(table));
-    let pair = pair_with(IngressConfig {
-        auth,
-        ..http_ingress()
-    })
-    .await?;
+    let mut ingress = http_ingress();
+    ingress.auth = auth;
+    let pair = pair_with(ingress).await?;
     let path = path(echo.addr, "/token-test");
     let (right, wrong) = (format!("Bearer {TOKEN}"), format!("Bearer {WRONG}"));
     for (headers, status) in [
@@ -261,12 +257,9 @@ fn client_tls(
 async fn an_ingress_over_tls() -> Result {
     let web_pki = Pki::new("web.example.com")?;
     let echo = web::start().await?;
-    let tls = Some(server_certificate(&web_pki)?);
-    let pair = pair_with(IngressConfig {
-        tls,
-        ..http_ingress()
-    })
-    .await?;
+    let mut ingress = http_ingress();
+    ingress.set_tls(server_certificate(&web_pki)?);
+    let pair = pair_with(ingress).await?;
     let ingress = pair.proxy.ingress(0)?;
     let path = path(echo.addr, "/");
 
@@ -309,11 +302,10 @@ async fn certificates_of_users_are_asked_for() -> Result {
     // The pair is built by hand, because the ingress needs the cluster's authority.
     let pki = Arc::new(Pki::new("test.example.com")?);
     let mut config = mesh_harness::fleet::proxy_config(&pki, "proxy-1")?;
-    config.ingresses = vec![IngressConfig {
-        tls: Some(server_certificate(&web_pki)?),
-        auth: IngressAuth::ClientCa(vec![authority(&pki)?, authority(&partner)?]),
-        ..http_ingress()
-    }];
+    let mut ingress = http_ingress();
+    ingress.set_tls(server_certificate(&web_pki)?);
+    ingress.auth = IngressAuth::ClientCa(vec![authority(&pki)?, authority(&partner)?].into());
+    config.ingresses = vec![ingress];
     let proxy = mesh_harness::fleet::Node::proxy(config).await?;
     let config = mesh_harness::fleet::agent_config(
         &pki,

@@ -1,20 +1,17 @@
-//! A program loads a config file, and starts or reloads a node with all its settings, or with the released
-//! config alone.
-
-#![allow(deprecated, reason = "released entry points are tested")]
+//! A program loads a config file, and starts and reloads a node with its settings.
 
 use std::fs;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 
-use anyhow::{Context as _, ensure};
+use anyhow::ensure;
 use certs::{Credentials, Inspection, Kind};
 use mesh_harness::Result;
 use mesh_harness::pki::Pki;
 use mesh_harness::ports::free_port;
 use node::app;
-use node::config::{self, Extensions, Loaded, NodeConfig, Sources};
+use node::config::{self, Loaded, Sources};
 use node::user::{UserClient, UserConfig, UserParts};
 
 /// Loads the config of a proxy that denies the certificate of `denied`.
@@ -42,34 +39,6 @@ async fn is_accepted(quic: SocketAddr, user: &Arc<Credentials>) -> Result<bool> 
 }
 
 #[tokio::test]
-async fn a_loaded_config_keeps_its_restrictions_without_its_extensions() -> Result {
-    let (pki, dir) = (Pki::new("test.example.com")?, tempfile::tempdir()?);
-    pki.write(dir.path(), Kind::Proxy, "p1")?;
-    let first = pki.issue(Kind::User, "alice")?;
-    let second = pki.issue(Kind::User, "alice")?;
-
-    let quic = free_port()?;
-    let mut bound = app::build(load(dir.path(), quic, &first)?.config).await?;
-    ensure!(!is_accepted(quic, &first).await? && is_accepted(quic, &second).await?);
-    ensure!(tokio::net::TcpStream::connect(quic).await.is_err());
-    bound.reload(Ok(load(dir.path(), quic, &second)?.config))?;
-    // Deleting a line lifts nothing.
-    ensure!(!is_accepted(quic, &first).await? && !is_accepted(quic, &second).await?);
-    bound.shutdown().await;
-
-    let quic = free_port()?;
-    let config = match load(dir.path(), quic, &first)?.config {
-        NodeConfig::Proxy(config) => Some(*config),
-        NodeConfig::Agent(_) => None,
-    };
-    let (config, parts) = (config.context("no proxy")?, node::proxy::ProxyParts::new());
-    let proxy = node::Proxy::start_extended(config, Extensions::default(), parts).await?;
-    ensure!(!is_accepted(quic, &first).await?);
-    proxy.shutdown().await;
-    Ok(())
-}
-
-#[tokio::test]
 async fn settings_have_the_denials_of_the_file_and_of_the_program() -> Result {
     let (pki, dir) = (Pki::new("test.example.com")?, tempfile::tempdir()?);
     pki.write(dir.path(), Kind::Proxy, "p1")?;
@@ -87,12 +56,6 @@ async fn settings_have_the_denials_of_the_file_and_of_the_program() -> Result {
     ensure!(reloaded.changed == ["tls.deny"], "{reloaded:?}");
     ensure!(!is_accepted(quic, &first).await? && !is_accepted(quic, &second).await?);
     ensure!(!is_accepted(quic, &bob).await?);
-    bound.shutdown().await;
-
-    let quic = free_port()?;
-    let settings = load(dir.path(), quic, &first)?.config.into();
-    let bound = app::start(settings, app::Parts::current()).await?;
-    ensure!(!is_accepted(quic, &first).await? && is_accepted(quic, &second).await?);
     bound.shutdown().await;
     Ok(())
 }

@@ -32,7 +32,7 @@ async fn peer_auth() -> Result {
     let bystander = Bystander::start().await?;
     refuses_certificates_of_dialers(&logs, &bystander).await?;
     refuses_messages_of_dialers(&logs, &bystander).await?;
-    let peers = bystander.pair.proxy.as_proxy()?.peers();
+    let peers = bystander.pair.proxy.as_proxy()?.reports().peers();
     ensure!(peers.len() == 1 && peers[0].name == "p9", "{peers:?}");
     refuses_untrusted_peers(&logs, &bystander.pair.pki).await?;
     bystander.check().await?;
@@ -264,7 +264,7 @@ async fn refuses_untrusted_peers(logs: &Logs, pki: &Pki) -> Result {
         };
         probe::until("the peer is not trusted", || !lines().is_empty()).await?;
         let problem = || -> Result<bool> {
-            let status = dialling.as_proxy()?.status();
+            let status = dialling.as_proxy()?.reports().status();
             Ok(status
                 .problems
                 .iter()
@@ -280,7 +280,7 @@ async fn refuses_untrusted_peers(logs: &Logs, pki: &Pki) -> Result {
             "{index}: {lines:?}"
         );
         ensure!(stranger.accepted() == 0 || index == 4);
-        ensure!(dialling.as_proxy()?.peers().is_empty());
+        ensure!(dialling.as_proxy()?.reports().peers().is_empty());
         dialling.stop().await;
     }
     Ok(())

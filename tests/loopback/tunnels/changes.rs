@@ -68,7 +68,7 @@ async fn upsert(admin: SocketAddr, request: TunnelRequest) -> Result<Answer> {
 
 fn request(number: usize, revision: Option<u64>) -> TunnelRequest {
     TunnelRequest {
-        addresses: vec![format!("10.0.0.{number}")],
+        addresses: vec![format!("127.0.0.{number}")],
         revision,
         ..TunnelRequest::default()
     }

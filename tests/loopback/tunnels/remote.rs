@@ -41,7 +41,7 @@ fn grants_say_who_may_do_what() -> Result {
     }
 
     // A change needs a grant with the matching right.
-    let upsert = ["tunnel", "upsert", "b.example.com", "10.0.0.4"];
+    let upsert = ["tunnel", "upsert", "b.example.com", "127.0.0.4"];
     let delete = ["tunnel", "del", "b.example.com"];
     for user in ["bob", "carol"] {
         for args in [&upsert[..], &delete] {
@@ -110,7 +110,7 @@ fn grants_say_who_may_do_what() -> Result {
             "user:alice",
             "upsert",
             "before=\"-\"",
-            "10.0.0.4:7443"
+            "127.0.0.4:7443"
         ]),
         "{log}"
     );
@@ -158,7 +158,7 @@ fn the_last_given_address_selects_the_proxy() -> Result {
     let mut site = TunnelAdmin::new(&["alice"])?;
     site.start(&CONFIG.replace("drain_notice = \"20s\"", "drain_notice = \"0s\""))?;
     let (quic, admin) = (site.quic.to_string(), format!("http://{}", site.admin));
-    let upsert = ["tunnel", "upsert", "b.example.com", "10.0.0.4"];
+    let upsert = ["tunnel", "upsert", "b.example.com", "127.0.0.4"];
     let nowhere = ("MESH_ADMIN", "http://127.0.0.1:1");
     let proxy = [
         ("MESH_PROXY", quic.as_str()),
@@ -287,7 +287,7 @@ async fn requests_of_bad_manners_end() -> Result {
     let response = raw(&user, &long).await?;
     ensure!(response.starts_with("HTTP/1.1 4"), "{response}");
     ensure!(
-        proxy.as_proxy()?.status().state == "serving",
+        proxy.as_proxy()?.reports().status().state == "serving",
         "the proxy drains"
     );
 
@@ -337,7 +337,7 @@ async fn what_nobody_reads_is_bounded() -> Result {
     let more = connect().await?;
     refused(ask(&more).await?.0, "this proxy answers 32 requests")?;
     // The limit does not apply to the admin listener.
-    ensure!(proxy.as_proxy()?.status().state == "serving");
+    ensure!(proxy.as_proxy()?.reports().status().state == "serving");
 
     // An answered request makes room, for its own connection and for others.
     let (mut send, mut recv) = open.pop().context("the last one")?;

@@ -258,7 +258,12 @@ pub(crate) async fn further_streams(bystander: &Bystander) -> Result {
     for expected in [1, 2] {
         quic::write(&mut session.send, &replaced).await?;
         released(&mut session.recv).await?;
-        let status = proxy.as_proxy()?.status().proxy.context("no status")?;
+        let status = proxy
+            .as_proxy()?
+            .reports()
+            .status()
+            .proxy
+            .context("no status")?;
         ensure!(status.agents == expected, "{} agents", status.agents);
         let (_send, mut recv) = ask(&connection, &dial).await?;
         refusal(&mut recv).await?;

@@ -10,20 +10,6 @@ use serde_json::Value;
 
 use crate::agents::support::{SECOND, stay};
 
-const PROXY: &str = "role = 'proxy'
-[metrics]
-listen = '127.0.0.1:0'
-discovery = true";
-
-async fn start_proxies(world: &mut World, count: usize) -> Result<Vec<NodeId>> {
-    let settings = settings(world, Kind::Proxy, PROXY)?;
-    let mut configure = |_, plan: &mut ProxyPlan| {
-        plan.settings = settings.clone();
-        Ok(())
-    };
-    world.start_proxies_with(count, &mut configure).await
-}
-
 /// Starts an agent with the service `node`, which is connected only to this proxy.
 async fn start_agent_at(world: &mut World, proxy: NodeId) -> Result<NodeId> {
     let address = world.quic_addr(proxy).to_string();
@@ -60,7 +46,7 @@ fn services_outlast_their_agent_and_all_proxies() -> Result {
     run(
         "services_outlast_their_agent_and_all_proxies",
         async |world| {
-            let proxies = start_proxies(world, 2).await?;
+            let proxies = world.start_proxies(2).await?;
             let agent = start_agent_at(world, proxies[1]).await?;
             assert_eq!(world.agent_connections(proxies[0]), 0);
             assert_eq!(targets(world, proxies[0]).await?, ["a-1 true ,node,"]);
@@ -87,7 +73,7 @@ fn services_outlast_their_agent_and_all_proxies() -> Result {
             world.run_for(60 * SECOND).await;
             assert_eq!(targets(world, proxies[0]).await?, offline);
 
-            let new = start_proxies(world, 1).await?[0];
+            let new = world.start_proxies(1).await?[0];
             world.run_for(60 * SECOND).await;
             world.kill(proxies[0]);
             world.run_for(60 * SECOND).await;
@@ -105,13 +91,13 @@ fn a_new_proxy_lists_nothing_until_it_has_read_a_peer() -> Result {
     run(
         "a_new_proxy_lists_nothing_until_it_has_read_a_peer",
         async |world| {
-            let old = start_proxies(world, 1).await?[0];
+            let old = world.start_proxies(1).await?[0];
             let agent = start_agent_at(world, old).await?;
             world.stop(agent).await?;
             world.run_for(10 * SECOND).await;
             world.freeze(old);
 
-            let new = start_proxies(world, 1).await?[0];
+            let new = world.start_proxies(1).await?[0];
             for _ in 0..120 {
                 let error = targets(world, new).await.err().context("a list")?;
                 ensure!(error.to_string().starts_with("incomplete: "), "{error}");
@@ -131,7 +117,7 @@ fn a_running_peer_that_cannot_be_read_is_an_error() -> Result {
     run(
         "a_running_peer_that_cannot_be_read_is_an_error",
         async |world| {
-            let proxies = start_proxies(world, 3).await?;
+            let proxies = world.start_proxies(3).await?;
             start_agent_at(world, proxies[1]).await?;
             // The third proxy still reports that the second one is alive.
             world.cut(proxies[0], proxies[1]);

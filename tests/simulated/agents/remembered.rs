@@ -16,7 +16,7 @@ async fn start_with_state(world: &mut World, dir: &Path, address: &str) -> Resul
     );
     let settings = settings(world, Kind::Agent, &text)?;
     let agent = start_agent(world, |plan| {
-        plan.settings = settings.clone();
+        plan.load(&settings);
         plan.config.proxies = vec![address.to_owned()];
     })
     .await?;
@@ -48,8 +48,8 @@ fn an_agent_finds_a_cluster_that_has_moved() -> Result {
             .common()
             .credentials
             .identity()
-            .clone();
-        world.config(agent).common_mut().denied.extend([new]);
+            .to_string();
+        world.settings(agent).deny(&new)?;
         assert_eq!(boot(world, agent).await?, 0);
         Ok(())
     })

@@ -49,7 +49,7 @@ pub(crate) fn advertise_nowhere(plan: &mut ProxyPlan) {
 
 /// Keeps an agent at the proxies that it reaches, for scenarios that count its dials or depend on its place.
 pub(crate) fn stay(plan: &mut AgentPlan) {
-    plan.settings.set_rebalance(Some(false));
+    plan.config.rebalance = Some(false);
 }
 
 /// Waits until the proxies know each other and announce each other to agents.

@@ -221,7 +221,9 @@ async fn stored(fleet: &Keepers) -> Result<TunnelSettings> {
 fn running(world: &World, keeper: NodeId) -> Result<TunnelSettings> {
     let proxy = world.proxy(keeper)?;
     let mut reported: TunnelSettings = proxy
-        .tunnel_resources()
+        .reporter()
+        .tunnels()
+        .map(|tunnels| tunnels.report())
         .context("there is a store")?
         .tunnels
         .into_iter()

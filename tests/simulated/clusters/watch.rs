@@ -221,7 +221,7 @@ fn tunnel_upsert_is_watched() -> Result {
             // An invalid entry with a previous valid value counts once.
             let all = metrics.sum("mesh_tunnel_resources");
             ensure!(invalid >= 2.0 && all <= invalid, "{invalid} of {all}");
-            let status = world.proxy(*proxy)?.status();
+            let status = world.proxy(*proxy)?.reports().status();
             let has_problem = |what: &str| {
                 status
                     .problems
@@ -234,7 +234,9 @@ fn tunnel_upsert_is_watched() -> Result {
             );
             let report = world
                 .proxy(*proxy)?
-                .tunnel_resources()
+                .reporter()
+                .tunnels()
+                .map(|tunnels| tunnels.report())
                 .context("the proxy has no store")?;
             ensure!(report.tunnels.len() == 2, "{report:?}");
             ensure!(
@@ -268,7 +270,7 @@ fn store_outage_changes_nothing() -> Result {
             "tunnels were applied before the store answered"
         );
         for proxy in &fleet.proxies {
-            ensure!(world.proxy(*proxy)?.status().state == "serving");
+            ensure!(world.proxy(*proxy)?.reports().status().state == "serving");
         }
         fleet.cut.set_down(false);
         world.run_for(15 * SECOND).await;
@@ -323,7 +325,7 @@ fn store_outage_changes_nothing() -> Result {
                     .to_bits()
                     == 1f64.to_bits()
             );
-            let status = world.proxy(*proxy)?.status();
+            let status = world.proxy(*proxy)?.reports().status();
             let outage = status.problems.first().context("no problem is reported")?;
             ensure!(
                 outage.what.contains("cannot be read for 2h")
@@ -333,7 +335,9 @@ fn store_outage_changes_nothing() -> Result {
             ensure!(status.state == "serving");
             let report = world
                 .proxy(*proxy)?
-                .tunnel_resources()
+                .reporter()
+                .tunnels()
+                .map(|tunnels| tunnels.report())
                 .context("the proxy has no store")?;
             ensure!(
                 !report.store.up_to_date && report.tunnels.len() == 2,
@@ -354,7 +358,7 @@ fn store_outage_changes_nothing() -> Result {
         for proxy in &fleet.proxies {
             let metrics = world.metrics(*proxy)?;
             ensure!(metrics.get("mesh_store_connected")?.to_bits() == 1f64.to_bits());
-            let status = world.proxy(*proxy)?.status();
+            let status = world.proxy(*proxy)?.reports().status();
             ensure!(status.problems.is_empty(), "{status:?}");
         }
         // The proxies do not close the application's store.

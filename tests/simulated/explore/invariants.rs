@@ -78,7 +78,7 @@ impl RandomFleet {
             .within(bound, "the proxies are a mesh", |w| {
                 self.proxies.iter().all(|proxy| {
                     w.proxy(*proxy).is_ok_and(|proxy| {
-                        let peers = proxy.peers();
+                        let peers = proxy.reports().peers();
                         let alive = peers
                             .iter()
                             .filter(|peer| peer.state == "alive" && peer.connection.is_some());

@@ -208,8 +208,7 @@ fn a_long_request_is_repeated_only_after_a_long_silence() -> Result {
 }
 
 async fn start_proxies(world: &mut World, agent: &str) -> Result<Vec<NodeId>> {
-    // Without `allow_from`, the simulator's own config would replace the `tcp` ingress.
-    let ingress = "[[ingress]]\nopen = true\nallow_from = ['10.0.0.0/8']";
+    let ingress = "[[ingress]]\nopen = true";
     let text = format!(
         "role = 'proxy'\n\
          {ingress}\nkind = 'udp'\nlisten = '0.0.0.0:7'\nagent = '{agent}'\ntarget = 'udp:{ECHO}'\n\
@@ -220,7 +219,7 @@ async fn start_proxies(world: &mut World, agent: &str) -> Result<Vec<NodeId>> {
     let settings = settings(world, Kind::Proxy, &text)?;
     let proxies = world
         .start_proxies_with(3, &mut |_, plan| {
-            plan.settings = settings.clone();
+            plan.load(&settings);
             Ok(())
         })
         .await?;

@@ -128,7 +128,7 @@ impl LoadedFleet {
         }
         if self.expect_no_deaths {
             for proxy in &self.proxies {
-                for peer in world.proxy(*proxy)?.peers() {
+                for peer in world.proxy(*proxy)?.reports().peers() {
                     let (observer, peer_name) = (world.name(*proxy), &peer.name);
                     ensure!(
                         peer.state != "down" && peer.state != "left",
@@ -176,7 +176,7 @@ impl LoadedFleet {
     /// Whether every proxy is connected to every other one and considers it alive.
     pub(crate) fn all_peers_alive(&self, world: &World) -> bool {
         self.proxies.iter().all(|proxy| {
-            let peers = world.proxy(*proxy).map(|proxy| proxy.peers());
+            let peers = world.proxy(*proxy).map(|proxy| proxy.reports().peers());
             let alive = peers.into_iter().flatten();
             let alive = alive.filter(|peer| peer.state == "alive" && peer.connection.is_some());
             alive.count() == self.proxies.len() - 1

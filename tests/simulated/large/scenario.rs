@@ -190,7 +190,7 @@ impl LoadedFleet {
 /// Whether all of `those` consider all of `others` dead.
 fn are_down(world: &World, those: &[NodeId], others: &[NodeId]) -> bool {
     those.iter().all(|proxy| {
-        let peers = world.proxy(*proxy).map(|proxy| proxy.peers());
+        let peers = world.proxy(*proxy).map(|proxy| proxy.reports().peers());
         let peers = peers.unwrap_or_default();
         let down: BTreeSet<&str> = peers
             .iter()

@@ -109,7 +109,7 @@ fn old_peers_are_a_problem_only_with_single_sign_on() -> Result {
         let proxies = world
             .start_proxies_with(3, &mut |index, plan| {
                 match sites.get(index) {
-                    Some(with_site) => plan.settings = with_site.clone(),
+                    Some(with_site) => plan.load(&with_site),
                     None => plan.hooks.on_frame = Some(Arc::new(without_digests)),
                 }
                 Ok(())

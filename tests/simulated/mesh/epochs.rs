@@ -42,7 +42,7 @@ fn phase(world: &World, proxy: NodeId) -> Result<Phase> {
 
 fn is_superseded(world: &World, proxy: NodeId) -> bool {
     world.proxy(proxy).is_ok_and(|proxy| {
-        let problems = proxy.status().problems;
+        let problems = proxy.reports().status().problems;
         problems
             .iter()
             .any(|problem| problem.what.contains("peers report a later start"))

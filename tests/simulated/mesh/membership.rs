@@ -236,7 +236,7 @@ fn later_of_two_proxies_with_one_name_is_used() -> Result {
             world
                 .within(20 * SECOND, "the older one is superseded", |w| {
                     w.proxy(proxies[0]).is_ok_and(|proxy| {
-                        proxy.status().problems.iter().any(|problem| {
+                        proxy.reports().status().problems.iter().any(|problem| {
                             problem
                                 .what
                                 .contains("peers report a later start of proxy-1")
@@ -256,7 +256,7 @@ fn later_of_two_proxies_with_one_name_is_used() -> Result {
                 })
                 .await?;
             world.run_for(60 * SECOND).await;
-            let status = world.proxy(duplicate)?.status();
+            let status = world.proxy(duplicate)?.reports().status();
             ensure!(status.problems.is_empty(), "{:?}", status.problems);
             Ok(())
         },

@@ -216,7 +216,7 @@ fn proxy_without_peers_is_ready_after_its_join_deadline() -> Result {
             phase.wait_for(|phase| *phase == Phase::Serving).await?;
             let took = world.elapsed() - started;
             ensure!(took >= 4 * SECOND && took < 5 * SECOND, "{took:?}");
-            let problems = world.proxy(alone)?.status().problems;
+            let problems = world.proxy(alone)?.reports().status().problems;
             ensure!(
                 problems
                     .iter()

@@ -207,7 +207,7 @@ fn cloned_agents_are_named() -> Result {
         // Clones are reported after a delay, because a restarted process also has two sessions for a moment.
         world.run_for(30 * SECOND).await;
         for proxy in &proxies {
-            let status = world.proxy(*proxy)?.status();
+            let status = world.proxy(*proxy)?.reports().status();
             let named = status.problems.iter().any(|problem| {
                 problem
                     .what

@@ -156,7 +156,7 @@ fn only_the_largest_client_loses_downloads() -> Result {
             ensure!(complete(older).await? == [false; 3]);
             ensure!(complete(newer).await? == [true; BUDGET - 2]);
 
-            let problems = || anyhow::Ok(world.proxy(limited)?.status().problems);
+            let problems = || anyhow::Ok(world.proxy(limited)?.reports().status().problems);
             let found = problems()?;
             ensure!(
                 found.len() == 1 && found[0].what.starts_with("3 streams "),

@@ -25,7 +25,7 @@ pub(super) fn agent_settings(world: &World, timeout: Duration) -> Result<node::c
 async fn with_timeouts(world: &mut World, origin: Duration, agent: Duration) -> Result<Resumable> {
     let settings = agent_settings(world, agent)?;
     let fleet = Resumable::start_with(world, 2, &|plan| {
-        plan.settings = settings.clone();
+        plan.load(&settings);
         Ok(())
     })
     .await?;

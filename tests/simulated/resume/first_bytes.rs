@@ -150,7 +150,7 @@ fn a_request_arrives_once_at_a_new_process_of_the_agent() -> Result {
                 let newer = world
                     .start_agents_with(1, &mut |_, plan| {
                         plan.config.common = first.clone();
-                        plan.settings = settings.clone();
+                        plan.load(&settings);
                         plan.allow(&[fleet.target.address.to_string()])
                     })
                     .await?;

@@ -163,7 +163,7 @@ async fn start_fleet(world: &mut World) -> Result<(JoinSet<()>, NodeId, NodeId)>
     let settings = settings(world, Kind::Proxy, PROXY)?;
     let proxy = world
         .start_proxies_with(1, &mut |_, plan| {
-            plan.settings = settings.clone();
+            plan.load(&settings);
             plan.config.drain_notice = 5 * SECOND;
             Ok(())
         })

@@ -50,7 +50,7 @@ impl Balanced {
             .proxy_settings(of_proxy)
             .each_agent(&|plan| {
                 plan.config.services = vec![service("echo", "127.0.0.1:7".parse()?)?];
-                plan.settings = of_agent.clone();
+                plan.load(&of_agent);
                 Ok(())
             })
             .allow("127.0.0.1:7")
@@ -294,7 +294,7 @@ async fn start_replica(
             plan.config.common.quic = quic;
             plan.config.connection_count = Some(1);
             plan.config.services = vec![service("echo", backend.rule().parse()?)?];
-            plan.settings = of_agent.clone();
+            plan.load(&of_agent);
             plan.allow(&[backend.rule()])
         })
         .await?;

@@ -153,7 +153,8 @@ fn a_reload_changes_the_rate_of_open_connections() -> Result {
                 .connect(proxy.fleet.client, proxy.address(world, ECHO))
                 .await?;
             world.run_for(Duration::from_secs(1)).await;
-            *world.settings(proxy.fleet.proxies[0]) = ingresses(world, "64KiB")?;
+            let file = ingresses(world, "64KiB")?;
+            world.load(proxy.fleet.proxies[0], &file);
             world.reload(proxy.fleet.proxies[0])?;
             let started = Instant::now();
             echoes(socket, &pattern(0, MIB)).await?;

@@ -23,7 +23,7 @@ fn errors_for_other_hosts_name_no_node() -> Result {
             let config = sim::settings(world, Kind::Proxy, &config)?;
             let proxy = world
                 .start_proxies_with(1, &mut |_, plan| {
-                    plan.settings = config.clone();
+                    plan.load(&config);
                     Ok(())
                 })
                 .await?[0];

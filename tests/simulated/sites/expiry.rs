@@ -171,8 +171,8 @@ fn the_expiry_of_a_certificate_ends_no_connection_at_a_reload() -> Result {
 
             world.run_for(2 * LIFETIME_SECS * SECOND).await;
             let proxy = fleet.proxies[0];
-            *world.settings(proxy) =
-                settings(world, Kind::Proxy, &config("connections_max = 100"))?;
+            let file = settings(world, Kind::Proxy, &config("connections_max = 100"))?;
+            world.load(proxy, &file);
             world.reload(proxy)?;
             world.run_for(10 * SECOND).await;
             for (stream, (port, request)) in open.iter_mut().zip(ways) {

@@ -418,7 +418,8 @@ fn connections_max_follows_a_reload() -> Result {
         );
         assert_eq!(scene.hung.stats.accepted(), 2);
         for (max, answer) in [(5, "200"), (1, "waits")] {
-            *world.settings(proxy) = limited(world, max)?;
+            let file = limited(world, max)?;
+            world.load(proxy, &file);
             world.reload(proxy)?;
             assert_eq!(scene.ask(world, SITES.healthy).await?, answer);
             assert_eq!(status(&mut clients[2]).await, "waits");

@@ -27,7 +27,7 @@ async fn start(
     let of_proxy = settings(world, Kind::Proxy, &config)?;
     let proxies = world
         .start_proxies_with(proxies, &mut |_, plan| {
-            plan.settings = of_proxy.clone();
+            plan.load(&of_proxy);
             Ok(())
         })
         .await?;

@@ -10,6 +10,7 @@ use mesh_harness::ports::free_port;
 use mesh_harness::processes::{Fleet, NodeBuilder, tcp_ingress};
 use mesh_harness::{Result, programs};
 use node::Agent;
+use node::agent::AgentParts;
 use node::config::AgentConfig;
 use tokio::runtime::Runtime;
 
@@ -202,7 +203,7 @@ impl IdleProxy {
             for number in 0..AGENTS {
                 let credentials = fleet.pki.issue(Kind::Agent, &format!("idle-{number}"))?;
                 let config = AgentConfig::new(credentials, vec![quic.to_string()]);
-                agents.push(Agent::start(config).await?);
+                agents.push(Agent::from_settings(config.into(), AgentParts::new())?);
                 tokio::time::sleep(AGENT_SPACING).await;
             }
             for agent in &agents {

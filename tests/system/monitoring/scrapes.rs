@@ -37,7 +37,7 @@ async fn scrape_cost_is_independent_of_the_number_of_agents() -> Result {
     // This registry lacks the metrics of the process, whose number of open files changes.
     let parts = ProxyParts::new();
     let registry = parts.registry.clone();
-    let proxy = Proxy::start_with(config, parts).await?;
+    let proxy = Proxy::from_settings(config.into(), parts).await?;
     let (quic, ingress) = (proxy.quic_addr(), proxy.ingress_addrs()[0]);
     let connected = async |count: usize| {
         let what = format!("{count} agents are connected");

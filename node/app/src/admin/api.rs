@@ -68,7 +68,7 @@ pub(crate) fn routes(state: ApiState) -> Router {
             may add fields, but rename none. Durations are in seconds, with fractions.",
         license(name = "Apache-2.0", identifier = "Apache-2.0"),
     ),
-    // No field refers to `ProblemKind`, but generated clients of released versions use the name.
+    // `Problem.kind` is any string, because later versions add kinds. `ProblemKind` lists those of this one.
     components(schemas(ApiError, AgentState, StreamOrder, mesh_config::api::admin_api::ProblemKind))
 )]
 struct Document(Bytes);

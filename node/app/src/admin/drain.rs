@@ -22,10 +22,6 @@ pub struct DrainControl {
     stage: watch::Sender<Stage>,
 }
 
-/// Alias of [`DrainControl`].
-#[deprecated(note = "use `DrainControl`")]
-pub type DrainAsk = DrainControl;
-
 /// The drain cannot be requested or cancelled in its current state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DrainStateError;
@@ -43,12 +39,6 @@ impl DrainControl {
     /// If a drain was requested or has started already.
     pub fn request(&self, deadline: Option<Duration>) -> Result<(), DrainStateError> {
         self.change(|stage| (stage == Stage::None).then_some(Stage::Requested(deadline)))
-    }
-
-    /// Alias of [`Self::request`].
-    #[deprecated(note = "use `request`")]
-    pub fn ask(&self, deadline: Option<Duration>) -> Result<(), DrainStateError> {
-        self.request(deadline)
     }
 
     /// Cancels a requested drain.

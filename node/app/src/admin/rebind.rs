@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::OptionFuture;
-use mesh_config::{AdminConfig, AdminListen, CommonSpec, IngressAuth, MetricsConfig};
+use mesh_config::{AdminConfig, AdminListen, CommonConfig, IngressAuth, MetricsConfig};
 use mesh_io::live::Live;
 use mesh_io::net::BoxFuture;
 use tokio_util::sync::CancellationToken;
@@ -28,7 +28,7 @@ pub(crate) struct ListenerControl {
 }
 
 impl ListenerControl {
-    pub(super) fn new(config: &CommonSpec) -> Self {
+    pub(super) fn new(config: &CommonConfig) -> Self {
         Self {
             admin: Rebinding::new(AdminSettings::of(config)),
             default_socket: Rebinding::new(admin_listen(config)),
@@ -37,7 +37,7 @@ impl ListenerControl {
     }
 
     /// Applies a reloaded config. Calls must not overlap.
-    pub(crate) fn apply(&self, config: &CommonSpec) {
+    pub(crate) fn apply(&self, config: &CommonConfig) {
         if *self.metrics.settings.now() != config.metrics {
             self.metrics.settings.replace(config.metrics.clone());
         }
@@ -69,7 +69,7 @@ impl ListenerControl {
     }
 }
 
-fn admin_listen(config: &CommonSpec) -> Option<AdminListen> {
+fn admin_listen(config: &CommonConfig) -> Option<AdminListen> {
     config.admin.as_ref().map(|admin| admin.listen.clone())
 }
 
@@ -82,7 +82,7 @@ pub(super) struct AdminSettings {
 }
 
 impl AdminSettings {
-    fn of(config: &CommonSpec) -> Self {
+    fn of(config: &CommonConfig) -> Self {
         let admin = config.admin.as_ref();
         let auth = admin.map_or(IngressAuth::Open, |admin| admin.auth.clone());
         Self {

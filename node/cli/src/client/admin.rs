@@ -16,7 +16,7 @@ use futures_util::stream;
 use http::{Method, StatusCode, header};
 use http_body_util::Full;
 use mesh_config::api::admin_api::ApiError;
-use mesh_config::{AdminConfig, AdminListen, DenyList, IngressAuth};
+use mesh_config::{AdminConfig, AdminListen, DenyList};
 use mesh_io::http::fetch::exchange;
 use mesh_io::live::Live;
 use mesh_io::net::race::{Alternating, Race};
@@ -166,10 +166,7 @@ impl From<ClientError> for CliError {
 impl AdminClient {
     /// Creates a client for the listener of a config, with the first token of its file. Without that, the node refuses.
     pub(crate) fn of_config(admin: &AdminConfig) -> Self {
-        let file = match &admin.auth {
-            IngressAuth::Tokens(table) => table.file(),
-            IngressAuth::Open | IngressAuth::ClientCa(_) => None,
-        };
+        let file = admin.auth.tokens().and_then(|table| table.file());
         let tokens = file.and_then(|file| selection::read_tokens("admin.auth", file).ok());
         Self {
             tokens: tokens.unwrap_or_default(),

@@ -33,7 +33,6 @@ pub(super) async fn obtain_identity(
     let (_connections, none) = watch::channel(0);
     let supervisor = Supervisor::start(Readiness::Agent(none), &parts.runtimes);
     let (log, shards) = (settings.log().clone(), settings.quic().shards);
-    let log_keys = settings.0.keys.log.clone();
     let enrolled = loop {
         let mut loaded = match awaits_clock.take() {
             Some(sources) => match clock::wait_until_set(&sources).await {
@@ -57,7 +56,6 @@ pub(super) async fn obtain_identity(
         parts.config_text = reload::text(&loaded);
         settings = loaded.settings;
         // The log and the threads already run. The reload after the start applies or reports their changes.
-        settings.0.keys.log.clone_from(&log_keys);
         let common = settings.0.base.common_mut();
         common.log.clone_from(&log);
         common.quic.shards = shards;

@@ -216,11 +216,11 @@ async fn reload_until_drain(bound: &mut Bound, reloader: &mut Reloader, supervis
 
 /// Starts logging to `log.file`, or else to the current output.
 fn init_node_log(settings: &Settings) -> Result<Log, CliError> {
-    let keys = &settings.0.keys.log;
-    if let Some(path) = &keys.file {
-        output::redirect(LogFile::new(path.clone(), keys.file_size_max));
+    let log = settings.log();
+    if let Some(path) = &log.file {
+        output::redirect(LogFile::new(path.clone(), log.file_size_max));
     }
-    init_log(settings.log())
+    init_log(log)
 }
 
 /// The threads of the node: the current thread runs the first shard, each further shard has its own,

@@ -79,10 +79,9 @@ pub struct DemoArgs {
 pub fn run(args: &DemoArgs) -> Result<(), CliError> {
     let filter = if args.check { "warn" } else { "info" };
     let _flush = crate::terminal::output::start(report_dropped)?;
-    init_log(&LogConfig {
-        filter: filter.into(),
-        ..LogConfig::default()
-    })?;
+    let mut log = LogConfig::default();
+    log.filter = filter.into();
+    init_log(&log)?;
     let failed = |error| CliError::Failed(format!("demo: {error:#}"));
     block_on(async {
         let mut signals = crate::process::runtime::Signals::new()?;

@@ -27,7 +27,7 @@ mod transport;
 
 use futures_util::StreamExt as _;
 use futures_util::stream;
-use mesh_config::{ConfigErrors, Loaded, NodeSpec, RoleBase, WebSocketListen};
+use mesh_config::{ConfigErrors, Loaded, NodeConfig, NodeSpec, WebSocketListen};
 use mesh_io::clock::WallClock;
 use mesh_io::net::SystemNetwork;
 use mesh_link::connect::ClientRole;
@@ -174,15 +174,15 @@ pub async fn examine(
     findings.push(host::buffers());
     if let Some(spec) = node {
         let node = &spec.base;
-        if let RoleBase::Proxy(_) = node {
+        if let NodeConfig::Proxy(_) = node {
             findings.push(host::cores());
         }
         findings.extend(names::check(node, &spec.transport).await);
-        if let RoleBase::Proxy(proxy) = node {
+        if let NodeConfig::Proxy(proxy) = node {
             findings.extend(check_ipv6(spec, proxy, &[]).await);
         }
         findings.extend(check_paths(spec).await);
-        if let RoleBase::Agent(agent) = node {
+        if let NodeConfig::Agent(agent) = node {
             findings.extend(host::services(agent).await);
         }
     }
@@ -190,11 +190,11 @@ pub async fn examine(
 }
 
 /// Checks the node's own listeners and the paths to all proxies in the config.
-async fn check_paths(spec: &NodeSpec<RoleBase>) -> Vec<Finding> {
+async fn check_paths(spec: &NodeSpec<NodeConfig>) -> Vec<Finding> {
     let node = &spec.base;
     let (role, addresses) = match node {
-        RoleBase::Agent(agent) => (ClientRole::Agent, &agent.proxies),
-        RoleBase::Proxy(proxy) => (ClientRole::Peer, &proxy.peers),
+        NodeConfig::Agent(agent) => (ClientRole::Agent, &agent.proxies),
+        NodeConfig::Proxy(proxy) => (ClientRole::Peer, &proxy.peers),
     };
     let prober = &match Prober::new(node.common(), &spec.transport, role) {
         Ok(prober) => prober,
@@ -208,7 +208,7 @@ async fn check_paths(spec: &NodeSpec<RoleBase>) -> Vec<Finding> {
     };
     let mut findings = Vec::new();
     let mut is_running = false;
-    if let RoleBase::Proxy(proxy) = node {
+    if let NodeConfig::Proxy(proxy) = node {
         let own = path::check_self(prober, proxy).await;
         is_running = own.is_running;
         findings.extend(own.findings);
@@ -224,7 +224,7 @@ async fn check_paths(spec: &NodeSpec<RoleBase>) -> Vec<Finding> {
     findings.extend(checks.into_iter().flatten().flat_map(|path| path.findings));
     if uses_websocket {
         findings.extend(transport::congestion_control());
-    } else if matches!(node, RoleBase::Proxy(_)) && websocket_listen != WebSocketListen::Off {
+    } else if matches!(node, NodeConfig::Proxy(_)) && websocket_listen != WebSocketListen::Off {
         // Only advice, because all agents of this proxy may use UDP.
         findings.extend(transport::congestion_control().map(|finding| Finding {
             state: Health::Ok,

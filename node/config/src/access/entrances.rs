@@ -10,8 +10,8 @@ use std::sync::Arc;
 use mesh_proto::site::SiteTable;
 
 use crate::{
-    AgentSelector, AuthSpec, ClientNetworks, IngressProtocol, IngressSpec, PortSpec, ProxySpec,
-    Site, SiteScheme, SsoAuth, TokenTable,
+    AgentSelector, ClientNetworks, IngressAuth, IngressConfig, IngressProtocol, PortSpec,
+    ProxySpec, Site, SiteScheme, SsoAuth, TokenTable,
 };
 
 /// A way into a proxy: an ingress, and one thing that it serves.
@@ -19,7 +19,7 @@ use crate::{
 /// A site has an entrance at each of its ingresses. It can be open at one of them and protected at another.
 #[derive(Debug, Clone, Copy)]
 pub struct Entrance<'a> {
-    pub ingress: &'a IngressSpec,
+    pub ingress: &'a IngressConfig,
     pub via: Via<'a>,
 }
 
@@ -73,20 +73,20 @@ impl ProxySpec {
 
 /// See [`ProxySpec::entrances`].
 pub(super) fn entrances<'a>(
-    ingresses: &'a [IngressSpec],
+    ingresses: &'a [IngressConfig],
     sites: &'a SiteTable<Site>,
 ) -> impl Iterator<Item = Entrance<'a>> {
     // There can be thousands of ports, so they are not visited for each site.
-    let is_for_sites = |ingress: &&IngressSpec| ingress.entrance().is_none();
-    let for_sites: Vec<&IngressSpec> = ingresses.iter().filter(is_for_sites).collect();
+    let is_for_sites = |ingress: &&IngressConfig| ingress.entrance().is_none();
+    let for_sites: Vec<&IngressConfig> = ingresses.iter().filter(is_for_sites).collect();
     let of_sites = sites.iter().flat_map(move |site| {
         let ingresses = for_sites.clone().into_iter();
         ingresses.flat_map(move |ingress| ingress.entrances_to(site))
     });
-    of_sites.chain(ingresses.iter().filter_map(IngressSpec::entrance))
+    of_sites.chain(ingresses.iter().filter_map(IngressConfig::entrance))
 }
 
-impl IngressSpec {
+impl IngressConfig {
     /// Returns the entrance of an ingress whose kind is not `sites`.
     pub fn entrance(&self) -> Option<Entrance<'_>> {
         let via = match &self.protocol {
@@ -148,7 +148,7 @@ impl<'a> Entrance<'a> {
     }
 
     /// Returns the `auth` of the site, or else that of the ingress.
-    pub fn auth(self) -> &'a AuthSpec {
+    pub fn auth(self) -> &'a IngressAuth {
         let of_site = self.site().map(|site| site.auth_at(self.ingress));
         of_site.unwrap_or(&self.ingress.auth)
     }
@@ -167,21 +167,21 @@ impl<'a> Entrance<'a> {
         };
         let ends_tls = self.ingress.has_tls() && (reads_requests || self.site().is_none());
         let mut credentials = match self.auth() {
-            AuthSpec::Open => return Ok(vec![Credential::None]),
-            AuthSpec::ClientCa(_) if ends_tls => return Ok(vec![Credential::ClientCertificate]),
-            AuthSpec::Users if ends_tls => return Ok(vec![Credential::UserCertificate]),
-            AuthSpec::Tokens(tokens) if reads_requests => vec![Credential::Token(tokens)],
-            AuthSpec::Login(_) if reads_requests => vec![Credential::LoginService],
-            AuthSpec::Sso(sso) if reads_requests => {
+            IngressAuth::Open => return Ok(vec![Credential::None]),
+            IngressAuth::ClientCa(_) if ends_tls => return Ok(vec![Credential::ClientCertificate]),
+            IngressAuth::Users if ends_tls => return Ok(vec![Credential::UserCertificate]),
+            IngressAuth::Tokens(tokens) if reads_requests => vec![Credential::Token(tokens)],
+            IngressAuth::Login(_) if reads_requests => vec![Credential::LoginService],
+            IngressAuth::Sso(sso) if reads_requests => {
                 let people = (!sso.people.is_empty()).then_some(Credential::Sso(sso));
                 let tokens = sso.tokens.as_ref().map(Credential::Token);
                 people.into_iter().chain(tokens).collect()
             }
-            AuthSpec::ClientCa(_)
-            | AuthSpec::Users
-            | AuthSpec::Tokens(_)
-            | AuthSpec::Login(_)
-            | AuthSpec::Sso(_) => return Err(Closed::UncheckedAuth),
+            IngressAuth::ClientCa(_)
+            | IngressAuth::Users
+            | IngressAuth::Tokens(_)
+            | IngressAuth::Login(_)
+            | IngressAuth::Sso(_) => return Err(Closed::UncheckedAuth),
         };
         if self.site().is_some_and(|site| site.open_preflight) {
             credentials.push(Credential::Preflight);

@@ -14,7 +14,7 @@ use mesh_proto::site::SiteTable;
 use super::entrances::entrances;
 use super::{Credential, Entrance};
 use crate::checker::Checker;
-use crate::{IngressSpec, KnownClusters, ProxySpec, Site, WarningKind};
+use crate::{IngressConfig, KnownClusters, ProxySpec, Site, WarningKind};
 
 /// The most entries in a list of a suggested grant, so that the grant fits into a warning.
 const PATTERNS_MAX: usize = 8;
@@ -26,7 +26,7 @@ const WARNINGS_MAX: usize = 32;
 #[derive(Clone, Copy)]
 pub(crate) struct Published<'a> {
     pub(crate) clusters: KnownClusters<'a>,
-    pub(crate) ingresses: &'a [IngressSpec],
+    pub(crate) ingresses: &'a [IngressConfig],
     pub(crate) sites: &'a SiteTable<Site>,
 }
 
@@ -194,7 +194,7 @@ impl<'a> Published<'a> {
     }
 }
 
-fn principal(ingress: &IngressSpec) -> Principal {
+fn principal(ingress: &IngressConfig) -> Principal {
     Principal::Ingress(ingress.range().to_string())
 }
 

@@ -13,7 +13,7 @@ use crate::digests::without_host;
 use crate::rights::{listed, texts};
 use crate::secret::digest_of;
 use crate::values::is_loopback;
-use crate::{AuthSpec, IngressProtocol, IngressSpec, ProxySpec, Site};
+use crate::{IngressAuth, IngressConfig, IngressProtocol, ProxySpec, Site};
 
 /// The keys of a site that decide who reaches what, besides `auth`.
 const SITE_KEYS: [&str; 12] = [
@@ -66,7 +66,7 @@ impl AccessRules {
     pub fn of(spec: &ProxySpec) -> Self {
         let mut rules = Self::default();
         // Thousands of sites can share an ingress with long lists.
-        let networks: BTreeMap<*const IngressSpec, String> = spec
+        let networks: BTreeMap<*const IngressConfig, String> = spec
             .ingresses
             .iter()
             .map(|ingress| (std::ptr::from_ref(ingress), networks_digest(ingress)))
@@ -135,10 +135,10 @@ impl AccessRules {
         values.insert(value);
     }
 
-    fn add_auth(&mut self, subject: &str, scope: &Scope, auth: &AuthSpec, clients: &str) {
+    fn add_auth(&mut self, subject: &str, scope: &Scope, auth: &IngressAuth, clients: &str) {
         self.add(subject, scope, format!("auth {} {clients}", auth.method()));
         let (kind, list) = match auth {
-            AuthSpec::Tokens(tokens) => {
+            IngressAuth::Tokens(tokens) => {
                 let known = self.lists.entry(Arc::as_ptr(tokens).addr());
                 (
                     "tokens",
@@ -147,16 +147,21 @@ impl AccessRules {
                         .clone(),
                 )
             }
-            AuthSpec::ClientCa(list) => {
+            IngressAuth::ClientCa(list) => {
                 let known = self.lists.entry(list.certificates().as_ptr().addr());
                 let lines = list.certificates().iter().map(|it| HEXLOWER.encode(it));
                 ("client CAs", known.or_insert_with(|| digest(lines)).clone())
             }
             // Each proxy may have its own instance of the service, but the query can restrict the users.
-            AuthSpec::Login(service) => ("login service", listed(service.url.path_and_query())),
-            AuthSpec::Sso(sso) => {
+            IngressAuth::Login(service) => ("login service", listed(service.url.path_and_query())),
+            IngressAuth::Sso(sso) => {
                 if let Some(tokens) = &sso.tokens {
-                    self.add_auth(subject, scope, &AuthSpec::Tokens(tokens.clone()), clients);
+                    self.add_auth(
+                        subject,
+                        scope,
+                        &IngressAuth::Tokens(tokens.clone()),
+                        clients,
+                    );
                 }
                 self.add(
                     subject,
@@ -165,7 +170,7 @@ impl AccessRules {
                 );
                 ("people", digest(sso.people.iter().map(ToString::to_string)))
             }
-            AuthSpec::Open | AuthSpec::Users => return,
+            IngressAuth::Open | IngressAuth::Users => return,
         };
         self.add(&format!("the {kind} of {subject}"), scope, list);
     }
@@ -186,7 +191,12 @@ impl AccessRules {
             leads_to: site.destination().replace("{}", "*"),
             ..Scope::of(&site.name)
         };
-        if site.has_networks() || site.auth.as_ref().is_some_and(|it| *it != AuthSpec::Open) {
+        if site.has_networks()
+            || site
+                .auth
+                .as_ref()
+                .is_some_and(|it| *it != IngressAuth::Open)
+        {
             scope.protects.clone_from(&site.name);
         }
         for (key, value) in site.canonical_values() {
@@ -265,7 +275,7 @@ impl AccessRules {
     }
 }
 
-fn networks_digest(ingress: &IngressSpec) -> String {
+fn networks_digest(ingress: &IngressConfig) -> String {
     let mut text = ingress
         .allow_from
         .networks()
@@ -278,7 +288,7 @@ fn networks_digest(ingress: &IngressSpec) -> String {
 }
 
 /// Returns the name that the same ingress has at each proxy, and the destination of a port.
-fn describe(ingress: &IngressSpec) -> (String, String) {
+fn describe(ingress: &IngressConfig) -> (String, String) {
     let agents = |agents: Option<_>| agents.map(ToString::to_string).unwrap_or_default();
     let (kind, destination) = match &ingress.protocol {
         IngressProtocol::Http => ("http", String::new()),

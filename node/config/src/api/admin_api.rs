@@ -39,7 +39,7 @@ pub use self::fleet::*;
 pub use self::intercepts::*;
 pub use self::problem::*;
 #[doc(hidden)]
-pub use self::problem_kinds::{KnownKind, ProblemReporter};
+pub use self::problem_kinds::{ProblemKind, ProblemReporter};
 pub use self::shared_config::*;
 pub use self::sites::*;
 pub use self::streams::*;

@@ -14,7 +14,7 @@ use super::{grants, sites};
 use crate::api::sso::{PERSON_PREFIX, RENAMES_PEOPLE};
 use crate::rights::{listed, texts};
 use crate::secret::Digest;
-use crate::{AgentSpec, AuthSpec, DenyList, NodeSpec, ProxySpec, RoleConfig, TokenTable};
+use crate::{AgentSpec, DenyList, IngressAuth, NodeSpec, ProxySpec, RoleConfig, TokenTable};
 
 /// The starts of the keys that can change access in ways that a plan does not work out.
 const UNEXAMINED_KEYS: [&str; 5] = ["tls.ca", "trust", "workload", "kubernetes", "sso"];
@@ -139,7 +139,7 @@ fn of_token_files(
 fn token_files(spec: &ProxySpec) -> BTreeMap<Option<Digest>, &TokenTable> {
     let of_ingresses = spec.ingresses.iter().map(|ingress| &ingress.auth);
     let of_sites = spec.sites.iter().filter_map(|site| site.auth.as_ref());
-    let tables = of_ingresses.chain(of_sites).filter_map(AuthSpec::tokens);
+    let tables = of_ingresses.chain(of_sites).filter_map(IngressAuth::tokens);
     tables.map(|tokens| (tokens.content(), &**tokens)).collect()
 }
 
@@ -173,7 +173,7 @@ fn service_access(spec: &AgentSpec) -> BTreeSet<(&'static str, String)> {
         access.insert((AUTHORIZED_CLIENTS, format!("dial {what}")));
         if let Some(listen) = spec.sessions.listeners.get(&service.name) {
             access.insert((
-                clients(&AuthSpec::Open),
+                clients(&IngressAuth::Open),
                 format!("{what}, through {listen}"),
             ));
         }

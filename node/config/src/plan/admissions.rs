@@ -8,14 +8,14 @@ use super::differences;
 use crate::rights::listed;
 use crate::secret::TokenTable;
 use crate::{
-    AdminListen, AuthSpec, ClientNetworks, Entrance, IngressProtocol, IngressSpec, NodeSpec,
+    AdminListen, ClientNetworks, Entrance, IngressAuth, IngressConfig, IngressProtocol, NodeSpec,
     RoleConfig, SsoEntry, https_ingresses,
 };
 
 /// The clients of an ingress, of a site at some ingresses, or of the admin listener, in the form that a plan compares.
 #[derive(PartialEq)]
 pub(super) struct Admission {
-    auth: AuthSpec,
+    auth: IngressAuth,
     /// Its own lists. A change of those of a site's ingress is reported once, for the ingress.
     allow_from: ClientNetworks,
     deny_from: ClientNetworks,
@@ -28,7 +28,7 @@ pub(super) struct Admission {
 }
 
 impl Admission {
-    fn of_ingress(ingress: &IngressSpec, destination: String) -> Self {
+    fn of_ingress(ingress: &IngressConfig, destination: String) -> Self {
         Self {
             auth: ingress.auth.clone(),
             allow_from: ingress.allow_from.clone(),
@@ -62,7 +62,7 @@ impl Admission {
     pub(super) fn of_preflights(entrance: Entrance<'_>) -> Option<Self> {
         entrance.site().filter(|site| site.open_preflight)?;
         Some(Self {
-            auth: AuthSpec::Open,
+            auth: IngressAuth::Open,
             destination: String::new(),
             ..Self::of_site(entrance)?
         })
@@ -142,11 +142,11 @@ impl AdmissionChanges {
         }
     }
 
-    fn compare_auth(&mut self, name: &str, old: &AuthSpec, new: &AuthSpec) {
+    fn compare_auth(&mut self, name: &str, old: &IngressAuth, new: &IngressAuth) {
         match (old, new) {
             _ if old == new => return,
-            (_, AuthSpec::Open) => return self.push(AccessEffect::Gains.of(clients(new), name)),
-            (AuthSpec::Open, _) => return self.push(AccessEffect::Loses.of(clients(old), name)),
+            (_, IngressAuth::Open) => return self.push(AccessEffect::Gains.of(clients(new), name)),
+            (IngressAuth::Open, _) => return self.push(AccessEffect::Loses.of(clients(old), name)),
             _ => {}
         }
         for (effect, with, without) in directions(old.sso(), new.sso()) {
@@ -161,12 +161,12 @@ impl AdmissionChanges {
                 self.push(effect.of(logins(&people), name));
             }
         }
-        let without_people = |auth: &AuthSpec| match auth.sso() {
-            Some(sso) => sso.tokens.clone().map(AuthSpec::Tokens),
+        let without_people = |auth: &IngressAuth| match auth.sso() {
+            Some(sso) => sso.tokens.clone().map(IngressAuth::Tokens),
             None => Some(auth.clone()),
         };
         match (without_people(old), without_people(new)) {
-            (Some(AuthSpec::Tokens(old)), Some(AuthSpec::Tokens(new))) => {
+            (Some(IngressAuth::Tokens(old)), Some(IngressAuth::Tokens(new))) => {
                 let (pair, files) = ([&old, &new].map(Arc::as_ptr), &mut self.token_files);
                 let position = *self.positions.entry(pair).or_insert(files.len());
                 if position == files.len() {
@@ -214,7 +214,7 @@ fn listeners<C: RoleConfig>(spec: &NodeSpec<C>) -> BTreeMap<String, Admission> {
         && let AdminListen::Tcp(address) = &admin.listen
     {
         let admission = Admission {
-            auth: AuthSpec::from(admin.auth.clone()),
+            auth: admin.auth.clone(),
             allow_from: ClientNetworks::default(),
             deny_from: ClientNetworks::empty(),
             has_ingress_networks: false,
@@ -223,8 +223,8 @@ fn listeners<C: RoleConfig>(spec: &NodeSpec<C>) -> BTreeMap<String, Admission> {
         };
         all.insert(format!("the admin API at {address}"), admission);
     }
-    let ingresses = by_address(&spec.ingresses);
-    for (plain, https) in https_ingresses(&spec.ingresses) {
+    let ingresses = by_address(spec.ingresses());
+    for (plain, https) in https_ingresses(spec.ingresses()) {
         let (from, _) = &ingresses[plain];
         let (at, https) = &ingresses[https];
         all.insert(
@@ -240,7 +240,7 @@ fn listeners<C: RoleConfig>(spec: &NodeSpec<C>) -> BTreeMap<String, Admission> {
 }
 
 /// Gives each ingress a distinct name.
-pub(super) fn by_address(ingresses: &[IngressSpec]) -> Vec<(String, &IngressSpec)> {
+pub(super) fn by_address(ingresses: &[IngressConfig]) -> Vec<(String, &IngressConfig)> {
     let mut counts: BTreeMap<_, usize> = BTreeMap::new();
     let named = ingresses.iter().map(|ingress| {
         // Several ingresses can have the port 0.
@@ -275,13 +275,13 @@ fn logins(people: &[SsoEntry]) -> String {
     }
 }
 
-pub(super) fn clients(auth: &AuthSpec) -> &'static str {
+pub(super) fn clients(auth: &IngressAuth) -> &'static str {
     match auth {
-        AuthSpec::Open => "clients without authentication",
-        AuthSpec::Tokens(_) => "clients with a token",
-        AuthSpec::ClientCa(_) => "clients with a certificate of client_ca",
-        AuthSpec::Users => "users of the cluster",
-        AuthSpec::Login(_) => "clients that the login service accepts",
-        AuthSpec::Sso(_) => "people with a login",
+        IngressAuth::Open => "clients without authentication",
+        IngressAuth::Tokens(_) => "clients with a token",
+        IngressAuth::ClientCa(_) => "clients with a certificate of client_ca",
+        IngressAuth::Users => "users of the cluster",
+        IngressAuth::Login(_) => "clients that the login service accepts",
+        IngressAuth::Sso(_) => "people with a login",
     }
 }

@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use super::differences;
 use crate::reload::{IngressChange, IngressChanges};
-use crate::{AgentSpec, IngressSpec, ProxySpec, Site};
+use crate::{AgentSpec, IngressConfig, ProxySpec, Site};
 
 /// A key, or an entry of a repeated section, that differs.
 #[derive(Debug, Serialize)]
@@ -61,7 +61,7 @@ pub(super) fn of_proxy(
     old: &ProxySpec,
     new: &ProxySpec,
     ingresses: &IngressChanges,
-    written: &[IngressSpec],
+    written: &[IngressConfig],
 ) -> Vec<KeyChange> {
     expand(keys, |key| match key {
         "site" => entries(key, &[old, new].map(served_sites), |old, new| {
@@ -121,7 +121,7 @@ fn no_fields<T>(_: &T, _: &T) -> Vec<String> {
     Vec::new()
 }
 
-fn of_ingress(change: &IngressChange, written: &[IngressSpec]) -> Option<KeyChange> {
+fn of_ingress(change: &IngressChange, written: &[IngressConfig]) -> Option<KeyChange> {
     let (action, range, fields) = match change {
         IngressChange::Added(index) => ("added", written.get(*index)?.range(), Vec::new()),
         IngressChange::Changed(index, field) => {

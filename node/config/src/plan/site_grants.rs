@@ -14,7 +14,7 @@ use super::access::AccessEffect;
 use super::{LISTED_MAX, count_step, differences};
 use crate::rights::{Patterns, texts};
 use crate::secret::TokenTable;
-use crate::{AuthSpec, Coverage, Entrance, IngressSpec, Offer, ProxySpec};
+use crate::{Coverage, Entrance, IngressAuth, IngressConfig, Offer, ProxySpec};
 
 /// Replaces the star of a pattern, which gives a name that no narrower pattern is likely to match.
 const ANY_NAME: &str = "x0x0";
@@ -88,10 +88,10 @@ impl<'a> SiteGrants<'a> {
     /// Returns the clients that both `auths` admit at `ingress`, and whose rights change.
     pub(super) fn affected(
         &mut self,
-        auths: [&AuthSpec; 2],
-        ingress: &IngressSpec,
+        auths: [&IngressAuth; 2],
+        ingress: &IngressConfig,
     ) -> Rc<[Clients]> {
-        use AuthSpec::{ClientCa, Login, Open, Sso, Tokens, Users};
+        use IngressAuth::{ClientCa, Login, Open, Sso, Tokens, Users};
         let audience = match auths {
             _ if self.policies.is_none() => return Rc::default(),
             [Open | Login(_) | Sso(_), Open | Login(_) | Sso(_)] => {

@@ -9,12 +9,12 @@ use mesh_io::message::list_first;
 use super::admissions::{Admission, AdmissionChanges, by_address, clients};
 use super::site_grants::{Clients, SiteGrants};
 use super::{LISTED_MAX, count_step};
-use crate::{AuthSpec, Entrance, IngressProtocol, IngressSpec, ProxySpec, Site};
+use crate::{Entrance, IngressAuth, IngressConfig, IngressProtocol, ProxySpec, Site};
 
 /// An address at which at least one of the configs has an ingress for sites.
 struct IngressPair<'a> {
     at: String,
-    specs: [Option<&'a IngressSpec>; 2],
+    specs: [Option<&'a IngressConfig>; 2],
     /// Equal for equal `auth`.
     auth_ids: [Option<usize>; 2],
     /// Equal for equal `allow_from` and `deny_from`.
@@ -27,7 +27,7 @@ struct IngressPair<'a> {
 struct IngressGroup<'a> {
     at: String,
     /// One of them, in each config in which it serves the site.
-    specs: [Option<&'a IngressSpec>; 2],
+    specs: [Option<&'a IngressConfig>; 2],
 }
 
 pub(super) fn compare(specs: [&ProxySpec; 2], admissions: &mut AdmissionChanges) {
@@ -76,7 +76,7 @@ fn compare_grants(
     let auths = [old.auth(), new.auth()];
     let has_sso = auths.iter().any(|auth| auth.sso().is_some());
     // The grants of the ingress apply to people, and tokens have their own.
-    let of_tokens = match auths.map(|auth| auth.tokens().cloned().map(AuthSpec::Tokens)) {
+    let of_tokens = match auths.map(|auth| auth.tokens().cloned().map(IngressAuth::Tokens)) {
         [Some(old_tokens), Some(new_tokens)] if has_sso => {
             grants.affected([&old_tokens, &new_tokens], new.ingress)
         }
@@ -99,7 +99,7 @@ fn ingress_pairs<'a>(
     specs: [&'a ProxySpec; 2],
     grants: &mut SiteGrants<'_>,
 ) -> Vec<IngressPair<'a>> {
-    let mut pairs: BTreeMap<String, [Option<&IngressSpec>; 2]> = BTreeMap::new();
+    let mut pairs: BTreeMap<String, [Option<&IngressConfig>; 2]> = BTreeMap::new();
     for (side, spec) in specs.into_iter().enumerate() {
         for (at, ingress) in by_address(&spec.ingresses) {
             if matches!(ingress.protocol, IngressProtocol::Sites { .. }) {
@@ -107,13 +107,14 @@ fn ingress_pairs<'a>(
             }
         }
     }
-    let mut auths: Vec<&AuthSpec> = Vec::new();
+    let mut auths: Vec<&IngressAuth> = Vec::new();
     let mut networks = Vec::new();
     let mut effects: Vec<Option<[Rc<[Clients]>; 2]>> = Vec::new();
     let numbered = pairs.into_iter().map(|(at, specs)| {
         // A site has either the clients of the ingress's `auth`, or its anonymous ones, or its own.
         let effect = specs[0].zip(specs[1]).map(|(old, new)| {
-            [[&old.auth, &new.auth], [&AuthSpec::Open; 2]].map(|auths| grants.affected(auths, new))
+            [[&old.auth, &new.auth], [&IngressAuth::Open; 2]]
+                .map(|auths| grants.affected(auths, new))
         });
         IngressPair {
             at,

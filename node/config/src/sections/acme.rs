@@ -9,7 +9,7 @@ use mesh_proto::site::SiteTable;
 use mesh_proto::target::HostName;
 use rustls::pki_types::CertificateDer;
 
-use super::ingress_spec::IngressSpec;
+use super::ingress::IngressConfig;
 use super::proxy::ProxySection;
 use super::site::{Site, SiteScheme};
 use crate::checker::Checker;
@@ -43,7 +43,7 @@ impl fmt::Debug for AccountBinding {
     }
 }
 
-impl IngressSpec {
+impl IngressConfig {
     /// Returns the names of the sites that need a certificate, and have none in the files of this ingress.
     pub fn uncertified_names<'a>(&self, sites: &'a SiteTable<Site>) -> BTreeSet<&'a str> {
         let names = self.certificates.iter().flat_map(|it| it.names());
@@ -68,7 +68,7 @@ impl IngressSpec {
 pub(super) fn check_rules(
     check: &mut Checker<'_>,
     proxy: &ProxySection,
-    ingresses: &[IngressSpec],
+    ingresses: &[IngressConfig],
     sites: &SiteTable<Site>,
 ) {
     let mut first = None;

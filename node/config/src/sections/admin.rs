@@ -19,13 +19,14 @@ const UNIX_PATH_BYTES_MAX: usize = 107;
 settings! {
     /// The metrics listener.
     #[derive(Debug, Clone, PartialEq, Eq)]
-    pub struct MetricsConfig from MetricsSection, stored in MetricsKeys;
+    #[non_exhaustive]
+    pub struct MetricsConfig from MetricsSection;
 
     required {
         /// The TCP address for `/metrics`, `/healthz` and `/readyz`.
         listen: SocketAddr => listen_address().example(r#""0.0.0.0:7481""#).hint("or remove the section").live(),
     }
-    other_keys {
+    optional {
         /// Whether the listener also serves `/discovery`, the list of agents for Prometheus.
         ///
         /// Anyone who reaches the listener can then read [the names, services and sets](metrics.md#discovery) of all agents.
@@ -36,7 +37,7 @@ settings! {
 settings! {
     /// The admin listener.
     #[derive(Debug, Clone)]
-    pub struct AdminConfig from AdminSection, stored in AdminKeys;
+    pub struct AdminConfig from AdminSection;
 
     required {
         /// The TCP address, or a Unix socket as in `"unix:/run/mesh/admin.sock"`.
@@ -54,7 +55,7 @@ settings! {
             .live(),
     }
     other_fields {
-        /// The authentication. If it is open, only root and the account of the node are served.
+        /// The authentication. Unless it has tokens, only root and the account of the node are served.
         auth: IngressAuth,
     }
 }
@@ -80,6 +81,14 @@ pub enum AdminListen {
     Tcp(SocketAddr),
     /// A Unix socket.
     Unix(PathBuf),
+}
+
+impl MetricsConfig {
+    /// Configures a listener at `listen`, without `/discovery`.
+    #[must_use]
+    pub fn new(listen: SocketAddr) -> Self {
+        Self::with_defaults(listen)
+    }
 }
 
 impl AdminConfig {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::ops::{Deref, DerefMut, RangeInclusive};
+use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use mesh_proto::target::Target;
 use mesh_proto::target::{DialTarget, IpProtocol};
 use mesh_proto::wire::Protocol;
 
-use super::common::{CommonSpec, drain_deadline};
+use super::common::{CommonConfig, drain_deadline};
 use super::health::{HealthCheck, check_statuses, health_check};
 use crate::WarningKind;
 use crate::checker::Checker;
@@ -35,9 +35,10 @@ const NO_TARGETS_WARNING: &str = "nothing is allowed: this agent connects, and r
     list its targets, as in --allow 127.0.0.1:22 or allow = [\"127.0.0.1:22\"]";
 
 settings! {
-    /// `[agent]`, and the services of an agent.
+    /// The configuration of an agent: `[agent]`, and its services.
     #[derive(Debug, Clone)]
-    pub struct AgentBase from AgentSection, stored in AgentKeys;
+    #[non_exhaustive]
+    pub struct AgentConfig from AgentSection;
 
     required {
         /// A proxy or load balancer to dial first, or several; it announces the other proxies.
@@ -50,7 +51,7 @@ settings! {
             .hint("a load balancer or the proxies themselves")
             .live(),
     }
-    other_keys {
+    optional {
         /// The number of proxies to connect to; 0 is every proxy.
         connection_count: Option<u32> = None =>
             integer(0..=1024).optional().if_absent("as the proxies announce, else 0").live(),
@@ -63,34 +64,34 @@ settings! {
         ///
         /// Otherwise they [end after 60 s](security.md#revoking-access), in which you can repair a mistake over ssh.
         end_revoked: bool = false => boolean().live(),
-        /// The time for which streams continue after a signal; they are then cut.
-        drain_deadline: Duration => drain_deadline(),
         /// The longest time for which the agent keeps a stream that has lost its path; `"0s"` turns resuming off.
         ///
         /// The connection to the target stays open meanwhile, with its locks. A user's `--resume` can only shorten the time.
         resume_timeout: Duration = seconds(600) => duration(Duration::ZERO..=TIMEOUT_MAX).live(),
-        /// The state directory, in place of the default one. An agent that enrols needs it to keep its identity.
-        ///
-        /// The agent saves renewed certificates there if its files are read-only, and remembers where it last connected.
-        /// It creates the directory. Give each agent its own, or use the
-        /// [default](../operate/running.md#the-state-directory).
-        state_dir: Option<PathBuf> => directory().optional().example(r#""state""#),
         /// Whether the agent moves connections, so that the proxies hold even shares.
         ///
         /// It matters only with fewer connections than proxies. With `false`, the agent keeps the proxy that it
         /// has reached, such as its nearest one, until that drains or is lost.
         rebalance: Option<bool> = None =>
             boolean().optional().if_absent("as the proxies announce, else `true`").example("true").live(),
+    }
+    other_keys {
+        /// The time for which streams continue after a signal; they are then cut.
+        drain_deadline: Duration => drain_deadline(),
+        /// The state directory, in place of the default one. An agent that enrols needs it to keep its identity.
+        ///
+        /// The agent saves renewed certificates there if its files are read-only, and remembers where it last connected.
+        /// It creates the directory. Give each agent its own, or use the
+        /// [default](../operate/running.md#the-state-directory).
+        state_dir: Option<PathBuf> => directory().optional().example(r#""state""#),
         /// A label that gives each service the longer names of Kubernetes in developer sessions.
         ///
         /// With "shop", the service `db` is also `db.shop`, `db.shop.svc` and `db.shop.svc.cluster.local`.
         namespace: Option<NodeName> => name("a namespace").optional().example(r#""shop""#).live(),
     }
     other_fields {
-        /// The keys with a default, to which this struct dereferences.
-        keys: AgentKeys,
         /// The settings that both roles have.
-        common: CommonSpec,
+        common: CommonConfig,
         /// The services that the agent announces.
         services: Vec<ServiceConfig>,
     }
@@ -99,7 +100,7 @@ settings! {
 settings! {
     /// A service that an agent announces by name.
     #[derive(Debug, Clone, PartialEq, Eq)]
-    pub struct ServiceConfig from ServiceSection, stored in ServiceKeys;
+    pub struct ServiceConfig from ServiceSection;
 
     required {
         /// The name in `service:NAME`, unique on this agent.
@@ -145,26 +146,13 @@ settings! {
     }
 }
 
-impl Deref for AgentBase {
-    type Target = AgentKeys;
-
-    fn deref(&self) -> &AgentKeys {
-        &self.keys
-    }
-}
-
-impl DerefMut for AgentBase {
-    fn deref_mut(&mut self) -> &mut AgentKeys {
-        &mut self.keys
-    }
-}
-
-impl AgentBase {
+impl AgentConfig {
     /// Configures an agent with the identity in `credentials` that dials `proxies`. It has no services
     /// and allows no target.
+    #[must_use]
     pub fn new(credentials: Arc<Credentials>, proxies: Vec<String>) -> Self {
-        let common = CommonSpec::new(credentials);
-        Self::with_defaults(proxies, AgentKeys::default(), common, Vec::new())
+        let common = CommonConfig::new(credentials);
+        Self::with_defaults(proxies, common, Vec::new())
     }
 }
 
@@ -189,9 +177,6 @@ impl AgentSpec {
         let mut report = Reloaded::default();
         self.reload_common(&mut new.base.common, &new.deny, Role::Agent, &mut report);
         self.reload_keys(&mut new.base, "agent", &mut report);
-        self.base
-            .keys
-            .reload(&mut new.base.keys, "agent", &mut report);
         report.compare(
             "service".into(),
             Effect::AtOnce,
@@ -207,9 +192,9 @@ impl AgentSection {
     pub(super) fn validate(
         mut self,
         check: &mut Checker<'_>,
-        common: Option<CommonSpec>,
+        common: Option<CommonConfig>,
         services: Vec<ServiceSection>,
-    ) -> Option<AgentBase> {
+    ) -> Option<AgentConfig> {
         check_unique_names(
             check,
             "service",
@@ -247,12 +232,11 @@ impl AgentSection {
         if allow.0.is_empty() && !check.is_set("kubernetes.access") {
             check.warn_of(WarningKind::NoTargets, "agent.allow", NO_TARGETS_WARNING);
         }
-        let common = CommonSpec {
+        let common = CommonConfig {
             drain_deadline: self.drain_deadline?,
             ..common?
         };
-        let keys = AgentKeys::of(&self)?;
-        self.build(keys, common, services.into_iter().collect::<Option<_>>()?)
+        self.build(common, services.into_iter().collect::<Option<_>>()?)
     }
 }
 

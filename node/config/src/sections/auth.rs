@@ -20,22 +20,14 @@ use crate::values::{flag, path, string};
 pub(super) const AUTH_FORMS: &str =
     "auth = { tokens_file = \"…\" } or auth = { client_ca = \"…\" }";
 
-/// The authentication of an ingress or the admin listener.
+/// The authentication of an ingress, a site or the admin listener. It is cloned and compared in constant time.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum IngressAuth {
-    /// None: every client is accepted.
+    /// Every client is accepted.
     Open,
     /// Clients must present a token.
     Tokens(Arc<TokenTable>),
-    /// Clients must present a certificate of this authority; needs `tls`.
-    ClientCa(Vec<CertificateDer<'static>>),
-}
-
-/// The authentication of an ingress or a site. It is cloned and compared in constant time.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum AuthSpec {
-    Open,
-    Tokens(Arc<TokenTable>),
+    /// Clients must present a certificate of one of these authorities. A listener without TLS accepts no client.
     ClientCa(Authorities),
     /// Only certificates of this cluster's users. A listener without TLS must accept no client.
     Users,
@@ -45,7 +37,7 @@ pub enum AuthSpec {
     Sso(Arc<SsoAuth>),
 }
 
-impl AuthSpec {
+impl IngressAuth {
     pub fn sso(&self) -> Option<&SsoAuth> {
         match self {
             Self::Sso(sso) => Some(sso),
@@ -78,28 +70,6 @@ impl AuthSpec {
             Self::Users => "users",
             Self::Login(_) => "forward_auth",
             Self::Sso(_) => "sso",
-        }
-    }
-
-    /// Returns the public form, which cannot express a login service or `users`.
-    pub(crate) fn to_public(&self) -> Option<IngressAuth> {
-        match self {
-            Self::Open => Some(IngressAuth::Open),
-            Self::Tokens(tokens) => Some(IngressAuth::Tokens(tokens.clone())),
-            Self::ClientCa(authorities) => {
-                Some(IngressAuth::ClientCa(authorities.certificates().to_vec()))
-            }
-            Self::Login(_) | Self::Users | Self::Sso(_) => None,
-        }
-    }
-}
-
-impl From<IngressAuth> for AuthSpec {
-    fn from(auth: IngressAuth) -> Self {
-        match auth {
-            IngressAuth::Open => Self::Open,
-            IngressAuth::Tokens(tokens) => Self::Tokens(tokens),
-            IngressAuth::ClientCa(authorities) => Self::ClientCa(authorities.into()),
         }
     }
 }
@@ -194,18 +164,17 @@ impl AuthFile {
     }
 
     /// Loads the file for the ingress or site at `table`.
-    pub(super) fn load(&self, check: &mut Checker<'_>, table: &str) -> Option<AuthSpec> {
+    pub(super) fn load(&self, check: &mut Checker<'_>, table: &str) -> Option<IngressAuth> {
         match self {
-            Self::Tokens(path) => {
-                load_tokens(check, &format!("{table}.auth.tokens_file"), path).map(AuthSpec::Tokens)
-            }
+            Self::Tokens(path) => load_tokens(check, &format!("{table}.auth.tokens_file"), path)
+                .map(IngressAuth::Tokens),
             Self::ClientCa(path) => {
                 let key = format!("{table}.auth.client_ca");
                 let read = |check: &mut Checker<'_>| read_client_ca(check, &key, path);
                 let authorities =
                     check.load_once(|files| &mut files.client_authorities, path.clone(), read)?;
                 check.loaded.client_ca_keys.push((key, authorities.clone()));
-                Some(AuthSpec::ClientCa(authorities))
+                Some(IngressAuth::ClientCa(authorities))
             }
         }
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 
-use super::ingress_spec::IngressSpec;
+use super::ingress::IngressConfig;
 use super::site::Site;
 use crate::checker::Checker;
 use crate::key::full_key;
@@ -32,7 +32,7 @@ pub enum RefusedAddress {
     Denied,
 }
 
-impl IngressSpec {
+impl IngressConfig {
     /// Returns `trusted_proxies` in a form that can be compared with an `allow_from`.
     pub fn fronts(&self) -> ClientNetworks {
         ClientNetworks::only(&self.kind_keys.trusted_proxies)

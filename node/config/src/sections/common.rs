@@ -21,7 +21,8 @@ const DEFAULT_DRAIN_DEADLINE: Duration = seconds(30);
 
 /// The settings that both roles have.
 #[derive(Debug, Clone)]
-pub struct CommonSpec {
+#[non_exhaustive]
+pub struct CommonConfig {
     /// The name of this node; it equals the name in its certificate.
     pub name: NodeName,
     /// The trust domain; it equals the cluster in the certificate.
@@ -40,8 +41,9 @@ pub struct CommonSpec {
     pub drain_deadline: Duration,
 }
 
-impl CommonSpec {
+impl CommonConfig {
     /// Configures a node with the identity in `credentials` and defaults for all other settings.
+    #[must_use]
     pub fn new(credentials: Arc<Credentials>) -> Self {
         Self {
             name: credentials.identity().name.clone(),
@@ -60,7 +62,7 @@ impl<C: RoleConfig> NodeSpec<C> {
     /// Reports the keys in which `new` and `deny` differ, and reverts those that need a restart.
     pub(super) fn reload_common(
         &self,
-        new: &mut CommonSpec,
+        new: &mut CommonConfig,
         deny: &DenyList,
         role: Role,
         report: &mut Reloaded,

@@ -5,13 +5,14 @@ use std::net::{IpAddr, Ipv6Addr};
 
 use ipnet::IpNet;
 
-use super::ingress_spec::{IngressProtocol, IngressSpec};
+use super::ingress::IngressConfig;
+use super::ingress_spec::IngressProtocol;
 use crate::checker::Checker;
 
 /// Returns the positions of each ingress that redirects and has trusted proxies, and of the one to which it redirects.
-pub fn https_ingresses(all: &[IngressSpec]) -> Vec<(usize, usize)> {
+pub fn https_ingresses(all: &[IngressConfig]) -> Vec<(usize, usize)> {
     let serving = Vec::from_iter(all.iter().enumerate().filter(|(_, it)| it.serves_sites()));
-    let is_behind_proxy = |ingress: &IngressSpec| {
+    let is_behind_proxy = |ingress: &IngressConfig| {
         ingress.protocol == IngressProtocol::Sites { redirect: true }
             && !ingress.trusted_proxies().is_empty()
     };
@@ -21,7 +22,7 @@ pub fn https_ingresses(all: &[IngressSpec]) -> Vec<(usize, usize)> {
         .collect()
 }
 
-impl IngressSpec {
+impl IngressConfig {
     /// Returns the networks of `trusted_proxies`.
     pub fn trusted_proxies(&self) -> &[IpNet] {
         &self.kind_keys.trusted_proxies
@@ -57,7 +58,7 @@ impl IngressSpec {
 }
 
 /// Warns of the proxies that only the ingress with `redirect` trusts.
-pub(super) fn warn_of_loops(check: &mut Checker<'_>, all: &[IngressSpec]) {
+pub(super) fn warn_of_loops(check: &mut Checker<'_>, all: &[IngressConfig]) {
     for (position, https) in https_ingresses(all) {
         let (plain, https) = (&all[position], &all[https]);
         let key = if !https.may_serve_for(plain) {

@@ -1,20 +1,22 @@
 //! `[[ingress]]`: the keys that listeners of all kinds have.
 
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 
 use mesh_proto::target::HostName;
 
-use super::auth::{AUTH_FORMS, AuthFile, AuthMethod, AuthSpec, IngressAuthSection};
+use super::acme::AcmeSettings;
+use super::auth::{AUTH_FORMS, AuthFile, AuthMethod, IngressAuth, IngressAuthSection};
 use super::clients::{ClientNetworks, allow_from, deny_from, warn_if_all_denied};
 use super::ingress_gateway::USE_CONNECT;
 use super::ingress_kind::{KindKeys, KindSection, KindSpec};
 use super::ingress_port::{permit_udp, read_port_count};
-use super::ingress_spec::{IngressProtocol, IngressSpec};
-use super::ingress_tls::{self, TlsEntry};
+use super::ingress_spec::IngressProtocol;
+use super::ingress_tls::{self, IngressCertificate, TlsEntry};
 use super::listeners::listen_range;
 use super::site::SITES_MAX;
 use crate::checker::Checker;
-use crate::declare::{Section, section};
+use crate::declare::{Section, settings};
 use crate::errors::quoted;
 use crate::key::{Key, full_key};
 use crate::values::{GIB, KIB, flag, integer, is_loopback, size, string, table};
@@ -22,15 +24,19 @@ use crate::values::{GIB, KIB, flag, integer, is_loopback, size, string, table};
 const NO_SOCKS_CERTIFICATES: &str =
     "cannot work for kind \"socks5\": SOCKS clients present no certificate";
 
-section! {
-    ListenerSection, stored in ListenerKeys {
+settings! {
+    /// A listener for users on a proxy.
+    #[derive(Debug, Clone, PartialEq, Eq)]
+    #[non_exhaustive]
+    pub struct IngressConfig from ListenerSection;
+
+    required {
         /// The address to listen on.
         ///
         /// In a file, the kinds `tcp` and `udp` also accept a range, as in `0.0.0.0:50000-50100`.
         listen: SocketAddr => listen_range().example(r#""127.0.0.1:8123""#).live(),
-        /// The `Host` names or IP addresses that are served.
-        ///
-        /// Only for `http`. On a loopback address, the loopback names are served too. On another address,
+    }
+    optional {
         /// an empty list serves every name.
         hosts: Vec<String> = Vec::new() => string("host", parse_host)
             .shown(String::clone)
@@ -43,6 +49,16 @@ section! {
         /// It applies to all ports of a range together. For `udp` it counts flows, and packets that would begin
         /// further ones are dropped.
         connections_max: u32 = 4096 => integer(1..=1_000_000).live_for_new_connections(),
+        /// The bandwidth in each direction, for all clients together.
+        ///
+        /// Not for `udp`.
+        bytes_per_second: Option<u64> = None =>
+            size::<u64>(64 * KIB..=100 * GIB).optional().example(r#""10MiB""#).live_for_new_connections(),
+    }
+    other_keys {
+        /// The `Host` names or IP addresses that are served.
+        ///
+        /// Only for `http`. On a loopback address, the loopback names are served too. On another address,
         /// Accept every client; required without `auth` on an address that other hosts can reach.
         open: bool => flag().live(),
         /// The certificate for TLS; without it, the ingress is plain.
@@ -64,11 +80,31 @@ section! {
         allow_from: ClientNetworks => allow_from().live(),
         /// The networks whose clients are refused, even if they are in `allow_from`.
         deny_from: ClientNetworks => deny_from().live(),
-        /// The bandwidth in each direction, for all clients together.
-        ///
-        /// Not for `udp`.
-        bytes_per_second: Option<u64> = None =>
-            size::<u64>(64 * KIB..=100 * GIB).optional().example(r#""10MiB""#).live_for_new_connections(),
+    }
+    other_fields {
+        /// What the ingress serves.
+        protocol: IngressProtocol,
+    }
+    default_fields {
+        /// The authentication of users. With a method that the kind or the lack of TLS makes impossible, the ingress
+        /// accepts no client.
+        auth: IngressAuth = IngressAuth::Open,
+        /// The networks whose clients are admitted.
+        allow_from: ClientNetworks = ClientNetworks::default(),
+        /// The networks whose clients are refused.
+        deny_from: ClientNetworks = ClientNetworks::empty(),
+        /// The keys that only some kinds have. Those of other kinds have their defaults.
+        kind_keys: KindKeys = KindKeys::default(),
+        /// The certificates from files. The first one serves the names that no other covers.
+        certificates: Vec<Arc<IngressCertificate>> = Vec::new(),
+        /// The source of the certificates for all other sites.
+        acme: Option<AcmeSettings> = None,
+        /// Whether it presents the proxy's current certificate, in place of `certificates`.
+        has_proxy_certificate: bool = false,
+        /// The number of ports from `listen` on. It exceeds 1 only for the kinds `tcp` and `udp`.
+        port_count: u16 = 1,
+        /// The IP address that this proxy binds for a shared ingress, in place of that of `listen`.
+        socket_ip: Option<IpAddr> = None,
     }
 }
 
@@ -95,7 +131,11 @@ impl Section for IngressSection {
 }
 
 impl IngressSection {
-    pub(super) fn validate(mut self, check: &mut Checker<'_>, table: &str) -> Option<IngressSpec> {
+    pub(super) fn validate(
+        mut self,
+        check: &mut Checker<'_>,
+        table: &str,
+    ) -> Option<IngressConfig> {
         let auth = match self.listener.auth.take()? {
             _ if self.kind.is_some_and(|kind| kind.name == "udp") => {
                 permit_udp(check, table, &self.listener)
@@ -125,7 +165,7 @@ impl IngressSection {
         let kind_keys = KindKeys::read(check, table);
         let (certificates, acme) = ingress_tls::split(check, &tls_key, self.listener.tls.take()?)?;
         let (auth, kind_keys) = (auth?, kind_keys?);
-        if kind_keys.public_url.is_some() && auth != AuthSpec::Users {
+        if kind_keys.public_url.is_some() && auth != IngressAuth::Users {
             check.warn(
                 &full_key(table, "public_url"),
                 "has no effect without auth = { users = true }",
@@ -137,33 +177,30 @@ impl IngressSection {
             self.listener.allow_from.as_ref()?,
             self.listener.deny_from.as_ref()?,
         );
-        Some(IngressSpec {
-            has_proxy_certificate: auth == AuthSpec::Users
+        Some(IngressConfig {
+            has_proxy_certificate: auth == IngressAuth::Users
                 && certificates.is_empty()
                 && acme.is_none(),
-            keys: ListenerKeys::of(&self.listener)?,
             kind_keys,
-            listen: self.listener.listen?,
-            socket_ip: None,
             port_count: port_count?,
             certificates,
             acme,
             auth,
-            allow_from: self.listener.allow_from?,
-            deny_from: self.listener.deny_from?,
-            protocol: protocol?,
+            allow_from: self.listener.allow_from.take()?,
+            deny_from: self.listener.deny_from.take()?,
+            ..self.listener.build(protocol?)?
         })
     }
 
     /// Requires `open` for an ingress without `auth` that other hosts can reach.
-    fn permit_open(&self, check: &mut Checker<'_>, table: &str) -> Option<AuthSpec> {
+    fn permit_open(&self, check: &mut Checker<'_>, table: &str) -> Option<IngressAuth> {
         let Some(listen) = self.exposed_address() else {
-            return Some(AuthSpec::Open);
+            return Some(IngressAuth::Open);
         };
         if !self.listener.open? {
             if self.kind.is_some_and(|kind| kind.has_sites) {
                 // Each site then needs `auth` or `open` of its own.
-                return Some(AuthSpec::Open);
+                return Some(IngressAuth::Open);
             }
             let forms = match self.kind {
                 Some(kind) if !kind.carries_tokens => "auth = { client_ca = \"…\" } with tls",
@@ -190,7 +227,7 @@ impl IngressSection {
                 ),
             );
         }
-        Some(AuthSpec::Open)
+        Some(IngressAuth::Open)
     }
 
     fn load_auth(
@@ -198,7 +235,7 @@ impl IngressSection {
         check: &mut Checker<'_>,
         table: &str,
         auth: IngressAuthSection,
-    ) -> Option<AuthSpec> {
+    ) -> Option<IngressAuth> {
         let key = |name: &str| format!("{table}.{name}");
         match auth.into_method(check, table, self.listener.open?)? {
             AuthMethod::Users if self.is_socks5() => {
@@ -212,7 +249,7 @@ impl IngressSection {
                     "add tls = { cert = \"…\", key = \"…\" }",
                 )
             }
-            AuthMethod::Users => Some(AuthSpec::Users),
+            AuthMethod::Users => Some(IngressAuth::Users),
             AuthMethod::Login(_) if self.kind?.is_gateway() => {
                 let what = format!(
                     "cannot work for kind {:?}: its clients cannot follow a login",
@@ -237,7 +274,7 @@ impl IngressSection {
                         &format!("logins cross the network to {listen} in the clear: add tls"),
                     );
                 }
-                Some(AuthSpec::Login(login))
+                Some(IngressAuth::Login(login))
             }
             AuthMethod::File(file @ AuthFile::Tokens(_)) => {
                 let key = key("auth.tokens_file");

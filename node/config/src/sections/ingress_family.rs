@@ -12,7 +12,8 @@ use mesh_os::host::Ipv6Sockets;
 use mesh_proto::site::SiteTable;
 
 use super::clients::ClientNetworks;
-use super::ingress_spec::{IngressProtocol, IngressSpec};
+use super::ingress::IngressConfig;
+use super::ingress_spec::IngressProtocol;
 use super::listeners::ListenRange;
 use super::site::Site;
 use crate::checker::Checker;
@@ -24,13 +25,13 @@ const ANY_IPV6: IpAddr = IpAddr::V6(Ipv6Addr::UNSPECIFIED);
 /// The listeners of a proxy that are no ingresses, and may have the TCP port of one.
 const OTHER_LISTENERS: [&str; 3] = ["quic.websocket_listen", "metrics.listen", "admin.listen"];
 
-/// Sets [`IngressSpec::socket_ip`] of the shared ingresses. `quic` is `quic.listen`, and `served` is `proxy.serve_config`.
+/// Sets [`IngressConfig::socket_ip`] of the shared ingresses. `quic` is `quic.listen`, and `served` is `proxy.serve_config`.
 pub(super) fn adapt(
     check: &Checker<'_>,
     quic: SocketAddr,
     served: Option<&Path>,
     sites: &SiteTable<Site>,
-    ingresses: &mut [IngressSpec],
+    ingresses: &mut [IngressConfig],
 ) {
     if served.is_none() && !check.is_set(FOLLOW_KEY) {
         return;
@@ -44,7 +45,7 @@ pub(super) fn adapt(
         .filter_map(|key| ListenRange::written(check, key));
     let taken: BTreeSet<_> = ingresses
         .iter()
-        .map(IngressSpec::range)
+        .map(IngressConfig::range)
         .chain(others)
         .filter(|range| range.first.is_ipv6() == bound.is_ipv6())
         .flat_map(|range| range.ports().map(move |port| (range.protocol, port)))
@@ -74,7 +75,7 @@ fn replacement(quic: IpAddr, sockets: Ipv6Sockets) -> Option<(IpAddr, IpAddr)> {
 
 /// A client falls back to IPv4 if the IPv6 port is closed, but not if `allow_from` refuses it there. And an ingress or
 /// a site that `deny_from` closes for all of IPv4 must stay closed.
-fn admits_both_families(ingress: &IngressSpec, sites: &SiteTable<Site>) -> bool {
+fn admits_both_families(ingress: &IngressConfig, sites: &SiteTable<Site>) -> bool {
     let would_open = |site: &Site| {
         let [has_ipv4, has_ipv6] = ClientNetworks::FAMILIES
             .map(|family| ClientNetworks::may_leave_address(&[family], &[], &[&site.deny_from]));

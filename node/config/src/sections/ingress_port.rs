@@ -7,7 +7,7 @@ use mesh_proto::target::{TargetRange, UnequalPorts};
 use mesh_proto::{IpProtocol, Principal, Target};
 
 use super::agent_choice::{AgentChoice, Preference};
-use super::auth::AuthSpec;
+use super::auth::IngressAuth;
 use super::backend::{AgentSelector, AliasRule, Backend, ProxyVersion};
 use super::ingress::ListenerSection;
 use super::ingress_kind::{KindSection, KindSpec};
@@ -153,11 +153,11 @@ pub(super) fn permit_udp(
     check: &mut Checker<'_>,
     table: &str,
     listener: &ListenerSection,
-) -> Option<AuthSpec> {
+) -> Option<IngressAuth> {
     let key = full_key(table, "listen");
     let listen = ListenRange::written(check, &key)?;
     if is_loopback(listen.first) {
-        return Some(AuthSpec::Open);
+        return Some(IngressAuth::Open);
     }
     if !listener.open? {
         let what = format!("{listen} can be reached from other hosts, and has no authentication");
@@ -174,7 +174,7 @@ pub(super) fn permit_udp(
             ),
         );
     }
-    Some(AuthSpec::Open)
+    Some(IngressAuth::Open)
 }
 
 /// Returns the number of ports in `listen`.

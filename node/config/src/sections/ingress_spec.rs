@@ -1,62 +1,25 @@
-//! The model of an ingress that a running proxy uses, and its reload.
+//! What an ingress serves, its creation in code, and its reload.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::mem::discriminant;
-use std::net::{IpAddr, SocketAddr};
-use std::ops::{Deref, DerefMut};
-use std::sync::Arc;
+use std::net::SocketAddr;
 
 use mesh_proto::IpProtocol;
+use mesh_proto::name::AgentRef;
+use mesh_proto::target::Target;
+use rustls::pki_types::CertificateDer;
 
-use super::acme::AcmeSettings;
-use super::auth::AuthSpec;
-use super::clients::ClientNetworks;
-use super::ingress::ListenerKeys;
+use super::agent_choice::Preference;
+use super::auth::IngressAuth;
+use super::authorities::Authorities;
+use super::backend::AgentSelector;
+use super::ingress::IngressConfig;
 use super::ingress_gateway::GatewaySpec;
-use super::ingress_kind::KindKeys;
 use super::ingress_port::{PortSpec, UdpSpec};
-use super::ingress_tls::IngressCertificate;
+use super::ingress_tls::{IngressCertificate, IngressTls};
 use super::listeners::ListenRange;
 use crate::key::{Effect, full_key};
 use crate::reload::{IngressChange, IngressChanges, Reloaded};
-
-/// The released order of these keys in the report of a reload.
-const REPORT_ORDER: [&str; 7] = [
-    "bytes_per_second",
-    "hosts",
-    "connections_max",
-    "upstream_ca",
-    "public_url",
-    "trusted_proxies",
-    "accept_proxy",
-];
-
-/// All settings of an ingress.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct IngressSpec {
-    /// The address of the first port.
-    pub listen: SocketAddr,
-    /// The IP address that this proxy binds for a shared ingress, in place of that of `listen`.
-    pub socket_ip: Option<IpAddr>,
-    /// More than 1 only for the kinds `tcp` and `udp`.
-    pub port_count: u16,
-    /// The keys with a default that all kinds have, to which this struct dereferences.
-    pub keys: ListenerKeys,
-    /// Those of other kinds have their defaults.
-    pub kind_keys: KindKeys,
-    /// The certificates from files. The first one serves the names that no other covers.
-    pub certificates: Vec<Arc<IngressCertificate>>,
-    /// The source of the certificates for all other sites.
-    pub acme: Option<AcmeSettings>,
-    /// Whether it presents the proxy's current certificate, in place of `certificates`.
-    pub has_proxy_certificate: bool,
-    /// A program can set a method that the kind or the lack of TLS makes impossible. Such an ingress must accept no
-    /// client.
-    pub auth: AuthSpec,
-    pub allow_from: ClientNetworks,
-    pub deny_from: ClientNetworks,
-    pub protocol: IngressProtocol,
-}
 
 /// What an ingress serves.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -72,21 +35,56 @@ pub enum IngressProtocol {
     Udp(UdpSpec),
 }
 
-impl Deref for IngressSpec {
-    type Target = ListenerKeys;
-
-    fn deref(&self) -> &ListenerKeys {
-        &self.keys
-    }
+/// The kinds of ingresses that a program can create with [`IngressConfig::new`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum IngressKind {
+    /// `/client/<agent>/<scheme>/<host:port>/<path>`.
+    Http {
+        /// The authorities of `https` targets; `None` means the system's.
+        upstream_ca: Option<Vec<CertificateDer<'static>>>,
+    },
+    /// A port that leads to one target of one agent.
+    Tcp {
+        /// The name of the agent.
+        agent: AgentRef,
+        /// The target that the agent dials.
+        target: Target,
+    },
 }
 
-impl DerefMut for IngressSpec {
-    fn deref_mut(&mut self) -> &mut ListenerKeys {
-        &mut self.keys
+impl IngressConfig {
+    /// Configures a plain ingress at `listen` without authentication. Set `auth` before it listens on an address that
+    /// other hosts can reach.
+    #[must_use]
+    pub fn new(listen: SocketAddr, kind: IngressKind) -> Self {
+        match kind {
+            IngressKind::Http { upstream_ca } => {
+                let mut ingress = Self::with_defaults(listen, IngressProtocol::Http);
+                ingress.kind_keys.upstream_ca = upstream_ca.map(Authorities::from);
+                ingress
+            }
+            IngressKind::Tcp { agent, target } => {
+                let ports = PortSpec {
+                    agents: AgentSelector::One(agent),
+                    targets: IpProtocol::Tcp.to(&target).into(),
+                    is_monitored: true,
+                    standby: None,
+                    prefer: Preference::Any,
+                    sticky: false,
+                    send_proxy: None,
+                };
+                Self::with_defaults(listen, IngressProtocol::Tcp(ports))
+            }
+        }
     }
-}
 
-impl IngressSpec {
+    /// Serves TLS with this certificate, in place of any others.
+    pub fn set_tls(&mut self, tls: IngressTls) {
+        self.certificates = vec![IngressCertificate::new(tls)];
+        self.acme = None;
+        self.has_proxy_certificate = false;
+    }
+
     /// Returns the ports, which identify the ingress.
     pub fn range(&self) -> ListenRange {
         let is_udp = matches!(self.protocol, IngressProtocol::Udp(_));
@@ -120,7 +118,7 @@ impl IngressSpec {
         matches!(
             self.protocol,
             IngressProtocol::Http | IngressProtocol::Sites { .. }
-        ) && !matches!(self.auth, AuthSpec::ClientCa(_) | AuthSpec::Users)
+        ) && !matches!(self.auth, IngressAuth::ClientCa(_) | IngressAuth::Users)
     }
 
     /// Whether clients reach the targets of sites through this ingress.
@@ -153,15 +151,8 @@ impl IngressSpec {
                 report.changed.push(full_key(table, name));
             }
         }
-        let mut stored = Reloaded::default();
-        self.keys.reload(&mut new.keys, table, &mut stored);
-        self.kind_keys
-            .reload(&mut new.kind_keys, table, &mut stored);
-        for name in REPORT_ORDER {
-            stored.move_to_end(&full_key(table, name));
-        }
-        report.changed.append(&mut stored.changed);
-        report.needs_restart.append(&mut stored.needs_restart);
+        self.reload_keys(new, table, report);
+        self.kind_keys.reload(&mut new.kind_keys, table, report);
         match (&self.protocol, &mut new.protocol) {
             (IngressProtocol::Tcp(old), IngressProtocol::Tcp(new)) => {
                 old.reload(new, table, report);
@@ -184,8 +175,8 @@ impl IngressSpec {
 /// Reports the added, changed and removed ingresses, which are identified by their ports. Returns the meaning of each
 /// key that it has reported.
 pub(super) fn reload(
-    running: &[IngressSpec],
-    new: &mut [IngressSpec],
+    running: &[IngressConfig],
+    new: &mut [IngressConfig],
     report: &mut Reloaded,
 ) -> IngressChanges {
     let mut changes = IngressChanges::new();

@@ -14,7 +14,7 @@ use crate::values::{boolean, name, string};
 const NAMESPACES_MAX: usize = 64;
 
 section! {
-    KubernetesSection, stored in KubernetesKeys {
+    KubernetesSection {
         /// The namespace whose Services and workloads the agent reads.
         ///
         /// Without `agent.namespace`, it also gives each `[[service]]` its longer names.

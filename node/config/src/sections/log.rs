@@ -13,7 +13,8 @@ pub const LOG_FILE_BYTES_DEFAULT: u64 = 10 << 20;
 settings! {
     /// The log filter and format.
     #[derive(Debug, Clone, PartialEq, Eq)]
-    pub struct LogConfig from LogSection, stored in LogKeys;
+    #[non_exhaustive]
+    pub struct LogConfig from LogSection;
 
     optional {
         /// A level, or a filter as in `"info,node::quic=debug"` or `"info,access=off"`.
@@ -25,9 +26,6 @@ settings! {
         ///
         /// `json` writes one object per line.
         format: LogFormat = LogFormat::Text => word([("text", LogFormat::Text), ("json", LogFormat::Json)]),
-    }
-
-    other_keys {
         /// A file that receives the log instead of standard error.
         ///
         /// The node creates the file and its directory, for its own account alone.

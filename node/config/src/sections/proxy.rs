@@ -2,15 +2,17 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::ops::{Deref, DerefMut};
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
+use certs::Credentials;
 use mesh_proto::allow::AllowList;
 use mesh_proto::grant::Grant;
 use mesh_proto::name::{Generation, Group, NodeName};
 
-use super::common::{CommonSpec, drain_deadline};
+use super::common::{CommonConfig, drain_deadline};
+use super::ingress::IngressConfig;
 use super::quic::IDENTITY_LIMIT_KEY;
 use super::trust::{self, TrustConfig};
 use super::{ingress_spec, site_table};
@@ -33,23 +35,21 @@ use crate::values::{
 pub(super) const DEFAULT_GROUP: &str = "default";
 
 settings! {
-    /// `[proxy]`, and the sections that a proxy has beside its ingresses and sites.
+    /// The configuration of a proxy: `[proxy]`, and its other sections apart from sites.
     #[derive(Debug, Clone)]
-    pub struct ProxyBase from ProxySection, stored in ProxyKeys;
+    #[non_exhaustive]
+    pub struct ProxyConfig from ProxySection;
 
     required {
         /// The deployment that this proxy belongs to; agents compare generations within it.
         group: Group => name("a group").if_absent(r#"`"default"`"#),
     }
-    other_keys {
+    optional {
         /// The rollout number of the deployment; agents move to the highest one.
         ///
         /// An agent moves once it is connected to as many proxies of that generation as of older ones.
         generation: Generation = Generation(0) =>
             integer(0..=i64::MAX).map(Generation).shown(|generation| generation.0),
-        /// Other proxies of the cluster; one is enough to discover the rest.
-        ///
-        /// A name may resolve to several proxies, and an address may be a load balancer. To find the proxies behind it,
         /// this proxy contacts it again after a second and then every 30 s, each time from another port. If your
         /// balancer hashes only the source address, list several peers.
         peers: Vec<String> = Vec::new() => dial_addresses(256).live(),
@@ -97,8 +97,6 @@ settings! {
         /// Clients of this cluster reach these targets by writing the cluster's name in place of an agent's, as in
         /// `/client/example.com/http/10.0.0.7:80/`. Agents need a grant to do so.
         allow: AllowList = AllowList::default() => allow_list().if_absent("none").live(),
-        /// The time limit of a drain, including the notice; remaining streams are then cut.
-        drain_deadline: Duration => drain_deadline(),
         /// Whether agents that do not set `agent.rebalance` move connections for even shares.
         ///
         /// An agent stays if one of its proxies has `false`. Such a proxy does not report uneven shares.
@@ -147,17 +145,26 @@ settings! {
         /// of them.
         compare_access: bool = true => boolean().live(),
     }
+    other_keys {
+        /// Other proxies of the cluster; one is enough to discover the rest.
+        ///
+        /// A name may resolve to several proxies, and an address may be a load balancer. To find the proxies behind it,
+        /// The time limit of a drain, including the notice; remaining streams are then cut.
+        drain_deadline: Duration => drain_deadline(),
+    }
     other_fields {
-        /// The keys with a default, to which this struct dereferences.
-        keys: ProxyKeys,
         /// The settings that both roles have.
-        common: CommonSpec,
+        common: CommonConfig,
+    }
+    default_fields {
+        /// The listeners for users, in the order of the config.
+        ingresses: Vec<IngressConfig> = Vec::new(),
         /// The [grants](mesh_proto::grant), which give clients their rights.
-        grants: Vec<Grant>,
+        grants: Vec<Grant> = Vec::new(),
         /// The store of tunnel resources; without it there are none.
-        store: Option<StoreUrl>,
+        store: Option<StoreUrl> = None,
         /// Other clusters, whose proxies may connect here and may be dialled.
-        trust: Vec<TrustConfig>,
+        trust: Vec<TrustConfig> = Vec::new(),
     }
 }
 
@@ -177,17 +184,11 @@ fn only_true(reason: &'static str) -> Setting<bool> {
         .live()
 }
 
-impl Deref for ProxyBase {
-    type Target = ProxyKeys;
-
-    fn deref(&self) -> &ProxyKeys {
-        &self.keys
-    }
-}
-
-impl DerefMut for ProxyBase {
-    fn deref_mut(&mut self) -> &mut ProxyKeys {
-        &mut self.keys
+impl ProxyConfig {
+    /// Configures a proxy with the identity in `credentials`, no ingress, and defaults for all other settings.
+    #[must_use]
+    pub fn new(credentials: Arc<Credentials>, group: Group) -> Self {
+        Self::with_defaults(group, CommonConfig::new(credentials))
     }
 }
 
@@ -203,9 +204,6 @@ impl ProxySpec {
         let mut report = Reloaded::default();
         self.reload_common(&mut new.base.common, &new.deny, Role::Proxy, &mut report);
         self.reload_keys(&mut new.base, "proxy", &mut report);
-        self.base
-            .keys
-            .reload(&mut new.base.keys, "proxy", &mut report);
         let (key, is_default) = (
             IDENTITY_LIMIT_KEY.to_owned(),
             self.has_default_identity_limit,
@@ -216,7 +214,7 @@ impl ProxySpec {
             report.needs_restart.push(key);
         }
         site_table::reload_keys(&self.sites, &mut new.sites, &mut report);
-        let ingresses = ingress_spec::reload(&self.ingresses, &mut new.ingresses, &mut report);
+        let ingresses = ingress_spec::reload(&self.ingresses, &mut new.base.ingresses, &mut report);
         report.compare(
             "grant".into(),
             Effect::AtOnce,

@@ -25,7 +25,7 @@ pub(super) const IDENTITY_LIMIT_KEY: &str = "quic.connections_per_identity";
 settings! {
     /// Limits and timers of QUIC.
     #[derive(Debug, Clone, PartialEq, Eq)]
-    pub struct QuicConfig from QuicSection, stored in QuicKeys;
+    pub struct QuicConfig from QuicSection;
 
     optional {
         /// The UDP address of a proxy; `"[::]:7443"` serves IPv4 and IPv6.

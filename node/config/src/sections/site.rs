@@ -25,11 +25,11 @@ use self::redirect::RedirectUrl;
 pub use self::target_tls::{KeyPin, TargetIdentity, TargetTlsName};
 use self::target_tls::{key_pins, parse_tls_name, tls_name_of};
 use super::agent_choice::{AgentChoice, Preference, preference, standby_agents};
-use super::auth::AuthSpec;
+use super::auth::IngressAuth;
 use super::backend::{AgentSelector, Backend, KnownClusters, ProxyVersion, proxy_version};
 use super::clients::{ClientNetworks, allow_from, deny_from, warn_if_all_denied};
 use super::header_edits::{HeaderEdits, header_edits, secret_header_edits};
-use super::ingress_spec::IngressSpec;
+use super::ingress::IngressConfig;
 use super::site_auth::{LoginUrl, SiteAuthSection};
 use super::site_table::SITES_INGRESSES_MAX;
 use crate::api::sso;
@@ -65,7 +65,7 @@ pub struct Site {
     pub request_headers: Option<Arc<HeaderEdits>>,
     pub response_headers: Option<Arc<HeaderEdits>>,
     /// `None`: that of the ingress.
-    pub auth: Option<AuthSpec>,
+    pub auth: Option<IngressAuth>,
     ingresses: SiteIngresses,
     pub is_monitored: bool,
     destination: SiteDestination,
@@ -259,7 +259,7 @@ section! {
 
 impl Site {
     /// Returns the authentication that applies at `ingress`.
-    pub fn auth_at<'a>(&'a self, ingress: &'a IngressSpec) -> &'a AuthSpec {
+    pub fn auth_at<'a>(&'a self, ingress: &'a IngressConfig) -> &'a IngressAuth {
         self.auth.as_ref().unwrap_or(&ingress.auth)
     }
 
@@ -404,9 +404,9 @@ impl SiteSection {
             }
         }
         let auth = match self.auth? {
-            _ if redirects => Some(AuthSpec::Open),
+            _ if redirects => Some(IngressAuth::Open),
             Some(auth) => Some(auth.load(check, table, self.open?)?),
-            None => self.open?.then_some(AuthSpec::Open),
+            None => self.open?.then_some(IngressAuth::Open),
         };
         let (name, path) = (self.name?, self.path?);
         let target_path = self

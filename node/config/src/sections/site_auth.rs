@@ -13,7 +13,7 @@ use mesh_proto::principal::Principal;
 use mesh_proto::site::SiteTable;
 use mesh_proto::target::HostName;
 
-use super::auth::{AuthMethod, AuthSpec, IngressAuthSection, load_tokens};
+use super::auth::{AuthMethod, IngressAuth, IngressAuthSection, load_tokens};
 use super::site::Site;
 use crate::api::sso::{PATH, PERSON_PREFIX, SERVICE};
 use crate::checker::Checker;
@@ -85,7 +85,7 @@ impl SiteAuthSection {
         check: &mut Checker<'_>,
         table: &str,
         is_open: bool,
-    ) -> Option<AuthSpec> {
+    ) -> Option<IngressAuth> {
         let key = |name: &str| format!("{table}.{name}");
         let Some(people) = self.sso.clone()?.filter(|_| !is_open) else {
             return self.load_without_sso(check, table, is_open);
@@ -109,7 +109,7 @@ impl SiteAuthSection {
             Some(path) => Some(load_tokens(check, &key("auth.tokens_file"), &path)?),
             None => None,
         };
-        Some(AuthSpec::Sso(Arc::new(SsoAuth {
+        Some(IngressAuth::Sso(Arc::new(SsoAuth {
             people: BTreeSet::from_iter(people).into_iter().collect(),
             tokens,
             owns_wildcard: self.sso_owns_wildcard?.unwrap_or(false),
@@ -122,7 +122,7 @@ impl SiteAuthSection {
         check: &mut Checker<'_>,
         table: &str,
         is_open: bool,
-    ) -> Option<AuthSpec> {
+    ) -> Option<IngressAuth> {
         for name in ["auth.sso_owns_wildcard", "auth.sso_port"] {
             let key = format!("{table}.{name}");
             if !is_open && check.is_set(&key) {
@@ -142,8 +142,8 @@ impl SiteAuthSection {
         };
         match common.into_method(check, table, is_open)? {
             AuthMethod::File(file) => file.load(check, table),
-            AuthMethod::Login(login) => Some(AuthSpec::Login(login)),
-            AuthMethod::Users => Some(AuthSpec::Users),
+            AuthMethod::Login(login) => Some(IngressAuth::Login(login)),
+            AuthMethod::Users => Some(IngressAuth::Users),
         }
     }
 }

@@ -5,9 +5,9 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use ipnet::Ipv4Net;
 
-use super::auth::AuthSpec;
+use super::auth::IngressAuth;
 use super::clients::ClientNetworks;
-use super::ingress_spec::IngressSpec;
+use super::ingress::IngressConfig;
 use super::site::Site;
 use crate::ProxySpec;
 use crate::api::workload::names::is_localhost;
@@ -24,7 +24,7 @@ const SHARED_ADDRESSES: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(100, 64, 0, 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Protection<'a> {
     Keys {
-        auth: &'a AuthSpec,
+        auth: &'a IngressAuth,
         /// `allow_from` and `deny_from`.
         networks: Option<(&'a ClientNetworks, &'a ClientNetworks)>,
     },
@@ -38,7 +38,7 @@ enum Protection<'a> {
 
 /// An ingress that serves sites, for the comparison with the others.
 pub(super) struct ComparedIngress<'a> {
-    spec: &'a IngressSpec,
+    spec: &'a IngressConfig,
     protection: Protection<'a>,
     /// Equal for ingresses with the same protection, so that long lists are not compared again for each site.
     class: usize,
@@ -46,7 +46,10 @@ pub(super) struct ComparedIngress<'a> {
 }
 
 /// Returns those of `all` that serve sites, the protected ones first.
-pub(super) fn compare<'a>(check: &Checker<'_>, all: &'a [IngressSpec]) -> Vec<ComparedIngress<'a>> {
+pub(super) fn compare<'a>(
+    check: &Checker<'_>,
+    all: &'a [IngressConfig],
+) -> Vec<ComparedIngress<'a>> {
     let mut compared: Vec<ComparedIngress<'a>> = Vec::new();
     for (index, spec) in all
         .iter()
@@ -143,13 +146,13 @@ impl ProxySpec {
 }
 
 impl<'a> Protection<'a> {
-    fn of(ingress: &'a IngressSpec) -> Self {
+    fn of(ingress: &'a IngressConfig) -> Self {
         let networks = ingress
             .allow_from
             .is_protection()
             .then_some((&ingress.allow_from, &ingress.deny_from));
         let address = ingress.listen.ip().to_canonical();
-        if ingress.auth != AuthSpec::Open || networks.is_some() {
+        if ingress.auth != IngressAuth::Open || networks.is_some() {
             Self::Keys {
                 auth: &ingress.auth,
                 networks,
@@ -169,7 +172,7 @@ impl<'a> Protection<'a> {
     fn rank(self) -> u8 {
         match self {
             Self::Keys { auth, networks } => {
-                u8::from(*auth == AuthSpec::Open) * 2 + u8::from(networks.is_none())
+                u8::from(*auth == IngressAuth::Open) * 2 + u8::from(networks.is_none())
             }
             Self::Loopback => 3,
             Self::LoopbackBehindFront => 4,
@@ -182,7 +185,7 @@ impl<'a> Protection<'a> {
     fn describe(self) -> String {
         match self {
             Self::Keys {
-                auth: AuthSpec::Open,
+                auth: IngressAuth::Open,
                 ..
             } => "has allow_from".to_owned(),
             Self::Keys {

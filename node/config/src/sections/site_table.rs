@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use mesh_proto::site::SiteTable;
 
-use super::auth::{AUTH_FORMS, AuthSpec};
+use super::auth::{AUTH_FORMS, IngressAuth};
 use super::backend::KnownClusters;
 use super::https_ingress;
-use super::ingress_spec::IngressSpec;
+use super::ingress::IngressConfig;
 use super::site::{Site, SiteScheme, SiteSection};
 use super::site_auth::{check_login_url, find_login_url};
 use super::site_protection;
@@ -28,7 +28,7 @@ const UNCERTIFIED_WARNINGS_MAX: usize = 8;
 /// An ingress that serves the sites.
 #[derive(Clone, Copy)]
 struct SitesIngress<'a> {
-    spec: &'a IngressSpec,
+    spec: &'a IngressConfig,
     /// Whether it has `open = true`.
     is_open: bool,
 }
@@ -38,7 +38,7 @@ struct SitesIngress<'a> {
 pub(super) fn validate(
     check: &mut Checker<'_>,
     sections: Vec<SiteSection>,
-    ingresses: Option<&[IngressSpec]>,
+    ingresses: Option<&[IngressConfig]>,
     clusters: Option<KnownClusters<'_>>,
 ) -> Arc<SiteTable<Site>> {
     let serving: Vec<_> = (0..)
@@ -159,10 +159,11 @@ fn check_access(
     }
     match &site.auth {
         // Browsers send a ticket only over HTTPS.
-        Some(AuthSpec::Sso(sso)) if sso.tokens.is_none() => {}
+        Some(IngressAuth::Sso(sso)) if sso.tokens.is_none() => {}
         None => check_inherited_access(check, table, site, ingresses)?,
-        Some(auth @ (AuthSpec::Tokens(_) | AuthSpec::Login(_) | AuthSpec::Sso(_))) => {
-            if let Some(IngressSpec { listen, .. }) = plain.find(|spec| !is_loopback(spec.listen)) {
+        Some(auth @ (IngressAuth::Tokens(_) | IngressAuth::Login(_) | IngressAuth::Sso(_))) => {
+            if let Some(IngressConfig { listen, .. }) = plain.find(|spec| !is_loopback(spec.listen))
+            {
                 let (key, secrets) = match auth.login() {
                     Some(_) => ("forward_auth", "logins"),
                     None => ("tokens_file", "tokens"),
@@ -173,8 +174,8 @@ fn check_access(
                 );
             }
         }
-        Some(auth @ (AuthSpec::ClientCa(_) | AuthSpec::Users)) => {
-            let key = if *auth == AuthSpec::Users {
+        Some(auth @ (IngressAuth::ClientCa(_) | IngressAuth::Users)) => {
+            let key = if *auth == IngressAuth::Users {
                 "users"
             } else {
                 "client_ca"
@@ -187,7 +188,7 @@ fn check_access(
                 );
             }
         }
-        Some(AuthSpec::Open) => {}
+        Some(IngressAuth::Open) => {}
     }
     Some(())
 }
@@ -203,7 +204,7 @@ fn check_inherited_access(
     let open_key = full_key(table, "open");
     let denies_open = check.is_set(&open_key);
     for SitesIngress { spec, is_open } in ingresses {
-        let (listen, has_auth) = (spec.listen, spec.auth != AuthSpec::Open);
+        let (listen, has_auth) = (spec.listen, spec.auth != IngressAuth::Open);
         if has_auth && is_passthrough {
             let what = "the ingress's auth cannot be checked for \"passthrough\"";
             return check.reject(&full_key(table, "scheme"), what, WRITE_OPEN);
@@ -332,7 +333,7 @@ fn is_login_page(page: &Site, protected: &Site, ingresses: &[SitesIngress<'_>]) 
     let mut logins = ingresses
         .iter()
         .filter_map(|ingress| protected.auth_at(ingress.spec).login());
-    page.auth == Some(AuthSpec::Open) && logins.any(|login| login.has_pages_at(&page.path))
+    page.auth == Some(IngressAuth::Open) && logins.any(|login| login.has_pages_at(&page.path))
 }
 
 /// Returns the setting because of which two sites need different TLS handshakes.
@@ -349,8 +350,11 @@ fn handshake_difference(
         .filter(|it| it.spec.serves(one) && it.spec.serves(other));
     let differs = common.any(|ingress| {
         let [one, other] = [one, other].map(|site| match site.auth_at(ingress.spec) {
-            auth @ (AuthSpec::ClientCa(_) | AuthSpec::Users) => Some(auth),
-            AuthSpec::Open | AuthSpec::Tokens(_) | AuthSpec::Login(_) | AuthSpec::Sso(_) => None,
+            auth @ (IngressAuth::ClientCa(_) | IngressAuth::Users) => Some(auth),
+            IngressAuth::Open
+            | IngressAuth::Tokens(_)
+            | IngressAuth::Login(_)
+            | IngressAuth::Sso(_) => None,
         });
         one != other
     });

@@ -13,7 +13,7 @@ use crate::values::string;
 const URL: &str = "store.url";
 
 section! {
-    StoreSection, stored in StoreKeys {
+    StoreSection {
         /// A file as in `"redb:PATH"`, or `"etcd://host:port/prefix"` for a fleet.
         url: StoreUrl => string("URL", parse_url)
             .example(r#""redb:store.redb""#)

@@ -23,7 +23,7 @@ use crate::setup_layout::renew_command;
 use crate::values::path;
 
 section! {
-    TlsSection, stored in TlsKeys {
+    TlsSection {
         /// The cluster's authority.
         ///
         /// This is the CA certificate. During a CA rotation, the file can hold both the old and the new one.

@@ -15,7 +15,7 @@ use crate::values::{allow_list, name, path};
 settings! {
     /// Another cluster that this cluster trusts.
     #[derive(Debug, Clone)]
-    pub struct TrustConfig from TrustSection, stored in TrustKeys;
+    pub struct TrustConfig from TrustSection;
 
     required {
         /// The name of the other cluster.
@@ -56,7 +56,6 @@ pub(super) fn validate(
     check: &mut Checker<'_>,
     entries: Vec<TrustSection>,
     own: Option<&Credentials>,
-    keys: &mut BTreeMap<String, TrustKeys>,
 ) -> Option<Vec<TrustConfig>> {
     let count = entries.len();
     let mut indexes = BTreeMap::new();
@@ -99,9 +98,6 @@ pub(super) fn validate(
             owners
                 .entry(key.to_vec())
                 .or_insert_with(|| authority.cluster().clone());
-        }
-        if let Some(stored) = TrustKeys::of(&entry) {
-            keys.insert(authority.cluster().to_string(), stored);
         }
         trusted.extend(entry.build(authority));
     }

@@ -1,6 +1,4 @@
-//! Checks for all declared keys that plans, digests and embedding programs have them.
-
-#![allow(deprecated, reason = "the released views are tested")]
+//! Checks for all declared keys that plans and digests have them.
 
 mod cases;
 
@@ -8,7 +6,7 @@ use self::cases::{Case, cases, sources_of};
 use super::config_digest::load_as_binary;
 use crate::key::Effect;
 use crate::testing::Files;
-use crate::{Extensions, IngressSpec, Loaded, ReloadPlan, RoleBase, SessionsConfig, Settings};
+use crate::{ReloadPlan, Settings};
 
 /// It only permits the absence of `auth`, and changes no setting.
 const ONLY_CHECKED: &str = "ingress.open";
@@ -23,25 +21,6 @@ const SHOWN_AS: [(&str, &str); 8] = [
     ("site.open", "site.auth"),
     ("kubernetes.namespaces", "kubernetes.namespace"),
     ("kubernetes.tap_image", "kubernetes.tap"),
-];
-
-/// What a view leaves out as a whole, because it would open access that the program cannot see: ingresses with newer
-/// keys, sites, sessions and health checks. The members of sets remain in the patterns that name them.
-const LEFT_OUT: [&str; 14] = [
-    "ingress",
-    "site",
-    "workload",
-    "kubernetes",
-    "sets",
-    "service.port",
-    "service.aliases",
-    "service.listen",
-    "service.check",
-    "service.check_host",
-    "service.check_status",
-    "agent.namespace",
-    "agent.state_dir",
-    "proxy.share_acme_keys",
 ];
 
 /// The keys whose cases leave the digest of a config as it is: the identity, the node's own addresses and files, the
@@ -105,25 +84,6 @@ fn check_plan(case: &Case, old: Settings, new: Settings) -> Result<(), String> {
     Err(format!("expected it in {stage}, but got:\n{plan}"))
 }
 
-/// Returns an error if a node that was started from a view has a part of what the view leaves out.
-fn check_left_out(loaded: &Loaded, started: &Settings) -> Result<(), String> {
-    let mut shown = loaded.clone().into_settings().0.ingresses;
-    shown.retain(IngressSpec::is_plain);
-    let spec = &started.0;
-    let shares_keys = matches!(&spec.base, RoleBase::Proxy(proxy) if proxy.share_acme_keys);
-    if spec.ingresses != shown
-        || spec.sites.iter().count() > 0
-        || spec.sessions != SessionsConfig::default()
-        || !spec.checks.is_empty()
-        || spec.renewal.files.is_some()
-        || spec.renewal.state_dir.is_some()
-        || shares_keys
-    {
-        return Err("the node has other access than the view shows".into());
-    }
-    Ok(())
-}
-
 fn check_all(check: fn(&Case) -> Result<(), String>) {
     let files = Files::new();
     let mut failures = Vec::new();
@@ -158,32 +118,4 @@ fn each_key_changes_the_digest_unless_a_host_has_its_own() {
     });
     let keys: Vec<&str> = unexpected.iter().map(|case| &*case.key).collect();
     assert_eq!(keys, [""; 0]);
-}
-
-/// Returns an error unless both have the same settings, as far as a reload compares them.
-fn check_same(expected: Settings, found: Settings) -> Result<(), String> {
-    match ReloadPlan::new(expected, found).to_string().as_str() {
-        "a reload would change nothing\n" => Ok(()),
-        plan => Err(format!("the settings differ: {plan}")),
-    }
-}
-
-#[test]
-fn a_loaded_config_loses_only_the_keys_that_a_view_leaves_out() {
-    check_all(|case| {
-        for (before, after) in [(&case.old, &case.new), (&case.new, &case.old)] {
-            let (old, config) = (Settings::from(before.config.clone()), &after.config);
-            let started = Settings::from(config.clone());
-            let reloaded = Extensions::of(old.clone()).for_reload(old.credentials(), config);
-            let reloaded = reloaded.merge(config.clone());
-            check_left_out(after, &started)?;
-            check_left_out(after, &reloaded)?;
-            check_same(started, reloaded)?;
-        }
-        if LEFT_OUT.iter().any(|outer| is_within(&case.key, outer)) {
-            return Ok(());
-        }
-        let [old, new] = [&case.old, &case.new].map(|loaded| loaded.config.clone().into());
-        check_plan(case, old, new)
-    });
 }

@@ -3,21 +3,21 @@
 use std::sync::Arc;
 
 use super::sites::{Files, LOGIN, Running, TLS, TOKENS, ingress, site};
-use crate::{AuthSpec, IngressSpec, Reloaded};
+use crate::{IngressAuth, IngressConfig, Reloaded};
 
 const CLIENT_CA: &str = "auth = { client_ca = 'ca.pem' }";
 const TCP: &str = "agent = 'a1'\ntarget = 'service:db'";
 
-fn specs(proxy: &Running) -> Vec<IngressSpec> {
+fn specs(proxy: &Running) -> Vec<IngressConfig> {
     proxy.config.ingresses.clone()
 }
 
 /// Returns where the content of an `auth` is stored.
-fn address(auth: &AuthSpec) -> *const () {
+fn address(auth: &IngressAuth) -> *const () {
     match auth {
-        AuthSpec::Tokens(tokens) => Arc::as_ptr(tokens).cast(),
-        AuthSpec::ClientCa(authorities) => authorities.certificates().as_ptr().cast(),
-        AuthSpec::Open | AuthSpec::Login(_) | AuthSpec::Users | AuthSpec::Sso(_) => {
+        IngressAuth::Tokens(tokens) => Arc::as_ptr(tokens).cast(),
+        IngressAuth::ClientCa(authorities) => authorities.certificates().as_ptr().cast(),
+        IngressAuth::Open | IngressAuth::Login(_) | IngressAuth::Users | IngressAuth::Sso(_) => {
             panic!("no file")
         }
     }
@@ -68,7 +68,7 @@ fn ten_thousand_ingresses_share_their_files() {
     let all = specs(&proxy);
     assert!(all.iter().map(|it| it.listen.port()).eq(1..=10_000));
     assert_eq!(address(&all[0].auth), address(&all[9998].auth));
-    let upstream_ca = |spec: &IngressSpec| {
+    let upstream_ca = |spec: &IngressConfig| {
         spec.kind_keys
             .upstream_ca
             .as_ref()

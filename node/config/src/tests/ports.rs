@@ -42,10 +42,8 @@ fn each_port_has_its_target() {
         assert_eq!(shown["listen"], name.trim_start_matches("udp:"));
         assert_eq!(shown["idle_timeout"].is_string(), kind == "udp");
 
-        let spec = files.proxy(&[text]).config.ingresses.remove(0);
+        let spec = files.proxy(&[text]).config.base.ingresses.remove(0);
         assert_eq!(spec.range().to_string(), name);
-        let is_plain = kind == "tcp" && spec.port_count == 1;
-        assert_eq!(spec.to_config().is_some(), is_plain, "{name}");
         let (IngressProtocol::Tcp(ports) | IngressProtocol::Udp(UdpSpec { ports, .. })) =
             &spec.protocol
         else {

@@ -8,14 +8,14 @@ use serde_json::{Value, json};
 
 use crate::Reloaded;
 use crate::checker::Checker;
-use crate::declare::{Section as _, settings};
+use crate::declare::{Section as _, section, settings};
 use crate::errors::Report;
 use crate::origins::Origins;
 use crate::values::{dial_address, duration, integer, seconds};
 
 settings! {
     #[derive(Debug, Clone, PartialEq)]
-    pub struct Sample from SampleSection, stored in SampleKeys;
+    pub struct Sample from SampleSection;
 
     required {
         /// The number of lanes.
@@ -29,7 +29,10 @@ settings! {
         /// The peers.
         peers: Vec<String> = Vec::new() => dial_address().list().at_most(1, "remove some"),
     }
-    other_keys {
+}
+
+section! {
+    StoredSection, stored in SampleKeys {
         /// The number of rounds.
         rounds: u8 = 1 => integer(1..=9).live(),
         /// The number of slots.
@@ -52,11 +55,11 @@ fn values_are_checked_and_shown_in_canonical_form() {
     for (written, expected) in [
         (
             json!({ "lanes": 1 }),
-            Ok(json!({ "lanes": 1, "limit": "5s", "peers": null, "rounds": 1, "slots": 2 })),
+            Ok(json!({ "lanes": 1, "limit": "5s", "peers": null })),
         ),
         (
             json!({ "lanes": 4, "limit": "90 s", "peers": "a:1" }),
-            Ok(json!({ "lanes": 4, "limit": "1m30s", "peers": ["a:1"], "rounds": 1, "slots": 2 })),
+            Ok(json!({ "lanes": 4, "limit": "1m30s", "peers": ["a:1"] })),
         ),
         (
             json!({}),
@@ -90,25 +93,16 @@ fn reloads_apply_only_live_keys() {
 }
 
 #[test]
-fn stored_keys_are_reloaded_followed_and_shown() {
-    let (defaults, wanted) = (
-        SampleKeys::default(),
-        SampleKeys {
-            rounds: 5,
-            slots: 6,
-        },
-    );
-    let (mut new, mut report) = (wanted.clone(), Reloaded::default());
+fn stored_keys_are_reloaded_and_shown() {
+    let defaults = SampleKeys::default();
+    let mut new = SampleKeys {
+        rounds: 5,
+        slots: 6,
+    };
+    let mut report = Reloaded::default();
     defaults.reload(&mut new, "sample", &mut report);
     assert_eq!((new.rounds, new.slots), (5, 2));
     assert_eq!(report.changed, ["sample.rounds"]);
     assert_eq!(report.needs_restart, ["sample.slots"]);
     assert_eq!(new.texts(), [("rounds", "5".to_owned())]);
-
-    let mut own = SampleKeys {
-        rounds: 9,
-        slots: 9,
-    };
-    own.follow(&new, &wanted);
-    assert_eq!((own.rounds, own.slots), (9, 6));
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use crate::snapshot::{SavedSnapshot, SharedFiles};
 use crate::testing::{Files, ingress};
-use crate::{AuthFiles, AuthSpec, ProxySpec, RoleSpec};
+use crate::{AuthFiles, IngressAuth, ProxySpec, RoleSpec};
 
 const SOURCE: &str = "include = 'shared'\nproxy.serve_config = 'shared'\n";
 const FOLLOWER: &str = "proxy.follow = 'p1'\n";
@@ -157,7 +157,7 @@ fn a_follower_with_ipv6_adds_it_to_shared_ingresses() {
             texts: [("a.toml".into(), text)].into(),
             ..SharedFiles::default()
         };
-        let ingresses = follow(own, &copy.into()).unwrap().ingresses;
+        let ingresses = follow(own, &copy.into()).unwrap().base.ingresses;
         let bound: Vec<String> = ingresses
             .iter()
             .map(|ingress| ingress.bound_range().to_string())
@@ -179,6 +179,7 @@ fn a_source_with_ipv6_adds_it_to_shared_ingresses() {
     let text = format!("{SOURCE}quic.listen = '[::]:7443'\n{own}");
     let bound: Vec<String> = load(&files, &text)
         .unwrap()
+        .base
         .ingresses
         .iter()
         .map(|ingress| ingress.bound_range().to_string())
@@ -283,11 +284,11 @@ fn only_the_files_that_shared_ones_name_travel() {
     for path in ["web.tokens", "./web.tokens", absolute.to_str().unwrap()] {
         files.write("shared/a.toml", &with_tokens(path));
         let source = load(&files, &source).unwrap();
-        let copy = source.sharing.files.unwrap();
+        let copy = source.sharing.files.clone().unwrap();
         assert_eq!(Vec::from_iter(copy.texts.keys()), ["a.toml", "web.tokens"]);
         let own = ingress("http", "127.0.0.1:3", "auth.tokens_file = 'tokens.txt'");
         assert_eq!(
-            follow(&own, &copy).unwrap().ingresses[1],
+            follow(&own, &copy).unwrap().base.ingresses[1],
             source.ingresses[0]
         );
     }
@@ -333,10 +334,11 @@ fn a_removed_client_ca_travels_without_a_valid_config() {
         ));
         let auth = follow("", source.sharing.files.as_ref().unwrap())
             .unwrap()
+            .base
             .ingresses
             .remove(0)
             .auth;
-        assert!(matches!(&auth, AuthSpec::ClientCa(list) if list.certificates().len() == count));
+        assert!(matches!(&auth, IngressAuth::ClientCa(list) if list.certificates().len() == count));
         assert_eq!(auth, source.ingresses[0].auth);
     }
 }
@@ -373,6 +375,7 @@ fn an_account_binding_travels_in_each_form_of_base64() {
         let copy = load(&files, SOURCE).unwrap().sharing.files.unwrap();
         let ingress = follow("proxy.share_acme_keys = true", &copy)
             .unwrap()
+            .base
             .ingresses
             .remove(0);
         assert_eq!(ingress.acme.unwrap().binding.unwrap().key, [0xfb, 0xff]);

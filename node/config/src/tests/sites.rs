@@ -3,7 +3,7 @@
 use std::fs;
 
 pub(super) use crate::testing::{Files, LOGIN, TLS, ingress};
-use crate::{AuthSpec, HealthCheck, ProxySpec, Reloaded, RoleSpec};
+use crate::{HealthCheck, IngressAuth, ProxySpec, Reloaded, RoleSpec};
 
 pub(super) const TOKENS: &str = "auth = { tokens_file = 'tokens.txt' }";
 
@@ -284,7 +284,7 @@ fn auth_moves_from_a_site_to_its_ingress_at_once() {
     assert_eq!(report.changed, ["ingress[0].auth", "site"]);
     assert!(report.needs_restart.is_empty());
     let all = &proxy.config.ingresses;
-    assert!(matches!(all[0].auth, AuthSpec::Tokens(_)));
+    assert!(matches!(all[0].auth, IngressAuth::Tokens(_)));
 }
 
 #[test]

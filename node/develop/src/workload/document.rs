@@ -11,7 +11,7 @@ use mesh_config::api::workload::{
     WorkloadVolume, is_variable_name, is_variable_value,
 };
 use mesh_config::input::{describe, read_open};
-use mesh_config::{AgentBase, PodVolumeAccess, SessionsConfig, WorkloadConfig, writable_volumes};
+use mesh_config::{AgentConfig, PodVolumeAccess, SessionsConfig, WorkloadConfig, writable_volumes};
 use mesh_link::paths::PathResolver;
 use mesh_proto::actor::Actor;
 use mesh_proto::target::{IpProtocol, Target};
@@ -36,7 +36,7 @@ pub(super) struct Document {
 
 /// Reads the sources of `workload`. An error names the source, and none of its content.
 pub(super) fn read(
-    agent: &AgentBase,
+    agent: &AgentConfig,
     sessions: &SessionsConfig,
     workload: &WorkloadConfig,
     user: &Actor,
@@ -237,7 +237,7 @@ fn add_pod_files(
 
 /// Explains how to reach the services on Unix sockets. A session has such a service only if it has a `port`, and never
 /// has the path, which the variables of the workload may name.
-fn withhold_sockets(document: &mut Workload, agent: &AgentBase, sessions: &SessionsConfig) {
+fn withhold_sockets(document: &mut Workload, agent: &AgentConfig, sessions: &SessionsConfig) {
     let agent_name = &agent.common.name;
     for service in &agent.services {
         let Target::Unix(path) = &service.address else {
@@ -363,7 +363,7 @@ fn without_editor_marks(text: &str) -> String {
 
 /// Returns the services of a protocol that have a port, in the order of their names.
 fn services(
-    agent: &AgentBase,
+    agent: &AgentConfig,
     sessions: &SessionsConfig,
     discovered: Vec<WorkloadService>,
     protocol: IpProtocol,

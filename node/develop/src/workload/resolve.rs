@@ -8,7 +8,7 @@ use axum::extract::{Path, Query, State};
 use http::StatusCode;
 use mesh_config::api::workload::names::{NameQuery, RecordKind, covers, is_localhost};
 use mesh_config::api::workload::{DNS_SETTINGS, HOST_ALIASES, Workload};
-use mesh_config::{AgentBase, SessionsConfig};
+use mesh_config::{AgentConfig, SessionsConfig};
 use mesh_io::dns::{self, Transport};
 use mesh_io::net::Network;
 use mesh_proto::name::NodeName;
@@ -31,7 +31,7 @@ const RESOLVE_TIMEOUT: Duration = Duration::from_secs(10);
 const ADDRESSES_MAX: usize = 1024;
 
 /// Returns the names that the agent resolves.
-pub(super) fn patterns(agent: &AgentBase) -> impl Iterator<Item = String> {
+pub(super) fn patterns(agent: &AgentConfig) -> impl Iterator<Item = String> {
     let of_services = agent
         .services
         .iter()
@@ -49,7 +49,7 @@ pub(super) fn patterns(agent: &AgentBase) -> impl Iterator<Item = String> {
 /// Adds the settings by which a workload in `namespace` resolves names. Call it after `resolves` is set. It blocks.
 pub(super) fn add_settings(
     document: &mut Workload,
-    agent: &AgentBase,
+    agent: &AgentConfig,
     sessions: &SessionsConfig,
     namespace: Option<&NodeName>,
     pod: &PodContents,

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use data_encoding::BASE64;
 use http::StatusCode;
-use mesh_config::api::admin_api::{KnownKind, ListedDenial, ListedDenials, Problem};
+use mesh_config::api::admin_api::{ListedDenial, ListedDenials, Problem, ProblemKind};
 use mesh_config::{DenyEntry, DenyList, InvalidDenyEntry, SharedDenials};
 use mesh_io::changes::Changes;
 use mesh_io::live::Live;
@@ -351,20 +351,20 @@ impl Denials {
         let mut problems = Vec::new();
         if let Some(why) = &state.loss {
             problems.push(Problem::new(
-                KnownKind::DenialsUnsaved,
+                ProblemKind::DenialsUnsaved,
                 format!("the saved deny list is lost, and no other node has sent its own yet: {why}"),
                 "start another proxy or the signer; to do without the list, move that file away with `mv` and restart this node".into(),
             ));
         } else if let Some(why) = state.obstacle() {
             problems.push(Problem::new(
-                KnownKind::DenialsUnsaved,
+                ProblemKind::DenialsUnsaved,
                 format!("the deny list is only in memory, so a restart would lose it until another node sends it: {why}"),
                 "repair the disk, or give the node a writable state_dir".into(),
             ));
         }
         if state.list.is_full() {
             problems.push(Problem::new(
-                KnownKind::DenyListsDiffer,
+                ProblemKind::DenyListsDiffer,
                 "the deny list is full, so new denials do not spread".into(),
                 "lift entries with `mesh certs deny --remove`; until then, write new ones into tls.deny at each proxy".into(),
             ));
@@ -373,7 +373,7 @@ impl Denials {
             && let Some(lines) = listed(&state.local_only())
         {
             problems.push(Problem::new(
-                KnownKind::DenyListsDiffer,
+                ProblemKind::DenyListsDiffer,
                 format!("these entries apply only at this proxy, because they are lifted or need a signature: {lines}"),
                 "spread each with `mesh certs deny ENTRY` on a host with the CA key, or delete it from tls.deny and lift it with --remove".into(),
             ));

@@ -98,11 +98,6 @@ pub enum LogError {
     Reload(#[from] reload::Error),
 }
 
-// This type was released as safe to use across `catch_unwind`, which the locks inside it do not declare. It is safe,
-// because data behind a lock is consistent between statements.
-impl std::panic::UnwindSafe for Log {}
-impl std::panic::RefUnwindSafe for Log {}
-
 impl Log {
     /// Starts logging for the whole process. Each line is passed to `write`, which sends it to standard error.
     /// `write` must not block, because every task that logs calls it.

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use certs::format_utc;
 use mesh_config::ConfigErrors;
-use mesh_config::api::admin_api::{KnownKind, Problem};
+use mesh_config::api::admin_api::{Problem, ProblemKind};
 use mesh_config::api::expiry::Lifetime;
 use mesh_io::disk;
 use mesh_io::live::Live;
@@ -38,10 +38,10 @@ const LOG_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 
 /// Problems that [`watch`] logs. No other code does, because they are caused by time or by another node, and not by an
 /// event in this node.
-const LOGGED: [KnownKind; 3] = [
-    KnownKind::Certificates,
-    KnownKind::AgentCertificates,
-    KnownKind::Generation,
+const LOGGED: [ProblemKind; 3] = [
+    ProblemKind::Certificates,
+    ProblemKind::AgentCertificates,
+    ProblemKind::Generation,
 ];
 
 /// How long a dropped line of the log is a problem.
@@ -56,7 +56,7 @@ const NAMES_MAX: usize = 10;
 /// Why a config that was read again was rejected.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Rejection {
-    kind: KnownKind,
+    kind: ProblemKind,
     reason: String,
     /// The node has started with this config, so there is no previous one.
     is_at_start: bool,
@@ -72,9 +72,9 @@ impl Rejection {
             .collect();
         if deny_list_errors.is_empty() {
             let all: Vec<String> = errors.iter().map(ToString::to_string).collect();
-            Self::new(KnownKind::Config, &all)
+            Self::new(ProblemKind::Config, &all)
         } else {
-            Self::new(KnownKind::DenyList, &deny_list_errors)
+            Self::new(ProblemKind::DenyList, &deny_list_errors)
         }
     }
 
@@ -83,16 +83,16 @@ impl Rejection {
         let all: Vec<String> = errors.iter().map(ToString::to_string).collect();
         Self {
             is_at_start: true,
-            ..Self::new(KnownKind::Config, &all)
+            ..Self::new(ProblemKind::Config, &all)
         }
     }
 
     /// For a valid config that the running node cannot use.
     pub fn from_message(reason: String) -> Self {
-        Self::new(KnownKind::Config, &[reason])
+        Self::new(ProblemKind::Config, &[reason])
     }
 
-    fn new(kind: KnownKind, errors: &[String]) -> Self {
+    fn new(kind: ProblemKind, errors: &[String]) -> Self {
         let mut reason = errors[..errors.len().min(ERRORS_MAX)].join("; ");
         if let more @ 1.. = errors.len().saturating_sub(ERRORS_MAX) {
             reason += &format!("; and {more} more");
@@ -110,7 +110,7 @@ impl Rejection {
 
     /// Whether `tls.deny` could not be read.
     pub fn concerns_deny_list(&self) -> bool {
-        self.kind == KnownKind::DenyList
+        self.kind == ProblemKind::DenyList
     }
 
     fn problem(&self, since: u64) -> Problem {
@@ -215,7 +215,7 @@ impl LastReload {
         let rejected = rejected.map(|(since, rejection)| rejection.problem(*since));
         let restart = listed(&self.needs_restart.now()).map(|keys| {
             Problem::new(
-                KnownKind::RestartPending,
+                ProblemKind::RestartPending,
                 format!("changes of the config are not in force before a restart: {keys}"),
                 "restart the node, or undo these changes".into(),
             )
@@ -225,7 +225,7 @@ impl LastReload {
         let errors: Vec<_> = errors.values().collect();
         let closed = listed(&errors).map(|errors| {
             Problem::new(
-                KnownKind::Config,
+                ProblemKind::Config,
                 format!("a listener is closed, and the next start would fail: {errors}"),
                 "free the address, or change the key".into(),
             )
@@ -241,7 +241,7 @@ fn overdue_files() -> Option<Problem> {
     let files = disk::overdue();
     let files: Vec<_> = files.iter().map(|file| file.display()).collect();
     Some(Problem::new(
-        KnownKind::FileOverdue,
+        ProblemKind::FileOverdue,
         format!("these files have not responded for {:?}, or keep responding slowly: {}", disk::OVERDUE, listed(&files)?),
         "repair their disk or mount: until then, the node may neither save them nor apply their changes".into(),
     ))
@@ -250,7 +250,7 @@ fn overdue_files() -> Option<Problem> {
 /// Returns the problem if there are `files` whose writer has not finished.
 pub fn reload_delayed(files: &[String]) -> Option<Problem> {
     Some(Problem::new(
-        KnownKind::ReloadDelayed,
+        ProblemKind::ReloadDelayed,
         format!(
             "changes may not be in force, because these files are still being written: {}",
             listed(files)?
@@ -266,7 +266,7 @@ pub fn failing_checks(services: &[String], remedy: &str) -> Option<Problem> {
         1 => format!("a service fails its health check: {names}"),
         count => format!("{count} services fail their health checks: {names}"),
     };
-    Some(Problem::new(KnownKind::HealthChecks, what, remedy.into()))
+    Some(Problem::new(ProblemKind::HealthChecks, what, remedy.into()))
 }
 
 /// Lists the items that a problem names; `None` if there are none.
@@ -308,7 +308,7 @@ pub fn expiring_certificates(lifetimes: &BTreeMap<String, Lifetime>, now: i64) -
             ),
         };
         Some(Problem::new(
-            KnownKind::Certificates,
+            ProblemKind::Certificates,
             format!("{subject} {expires}"),
             remedy.into(),
         ))
@@ -325,7 +325,7 @@ pub fn slow_readers(budget: &StallBudget) -> Option<Problem> {
         count => format!("{count} streams were"),
     };
     Some(Problem::new(
-        KnownKind::SlowReaders,
+        ProblemKind::SlowReaders,
         format!(
             "{streams} reset because slow readers reached their share of {limit}; {client} held the most"
         ),
@@ -337,7 +337,7 @@ pub fn slow_readers(budget: &StallBudget) -> Option<Problem> {
 pub fn dropped_log_lines() -> Option<Problem> {
     (log::last_drop()?.elapsed() < DROPPED_LINE_AGE_MAX).then(|| {
         Problem::new(
-            KnownKind::LogDropped,
+            ProblemKind::LogDropped,
             "lines of the log were dropped in the last five minutes".into(),
             "check the free space and the permissions of log.file, or the program that reads standard error".into(),
         )
@@ -358,7 +358,7 @@ pub async fn watch(
     let mut throttles = throttles(Instant::now());
     loop {
         let problems = list();
-        for kind in KnownKind::with_series() {
+        for kind in ProblemKind::with_series() {
             let count = problems.iter().filter(|problem| problem.is(kind));
             gauge
                 .with_label_values(&[kind.as_str()])
@@ -377,11 +377,11 @@ pub async fn watch(
 }
 
 /// Returns a throttle for each kind in [`LOGGED`].
-fn throttles(start: Instant) -> Vec<(KnownKind, Throttle)> {
+fn throttles(start: Instant) -> Vec<(ProblemKind, Throttle)> {
     let throttle = |kind| {
         let mut throttle = Throttle::every(LOG_INTERVAL);
         // The config check at the start has already logged warnings about certificates.
-        if kind == KnownKind::Certificates {
+        if kind == ProblemKind::Certificates {
             throttle.record((), start);
         }
         (kind, throttle)
@@ -392,7 +392,7 @@ fn throttles(start: Instant) -> Vec<(KnownKind, Throttle)> {
 /// Returns the problems to log at `now`.
 fn due<'p>(
     problems: &'p [Problem],
-    throttles: &mut [(KnownKind, Throttle)],
+    throttles: &mut [(ProblemKind, Throttle)],
     now: Instant,
 ) -> Vec<&'p Problem> {
     let mut due = Vec::new();
@@ -477,7 +477,7 @@ mod tests {
         reload.set_needs_restart((0..12).map(|index| format!("k{index}")).collect());
         reload.set(Err(Rejection::from_message("typo".into())), 0);
         let problems = reload.problems();
-        assert!(problems[0].is(KnownKind::Config));
+        assert!(problems[0].is(ProblemKind::Config));
         assert!(problems[1].what.ends_with("k8, k9 and 2 more"));
     }
 
@@ -486,7 +486,7 @@ mod tests {
         assert_eq!(dropped_log_lines(), None);
         log::count_dropped_lines(1);
         tokio::time::advance(Duration::from_secs(299)).await;
-        assert!(dropped_log_lines().is_some_and(|problem| problem.is(KnownKind::LogDropped)));
+        assert!(dropped_log_lines().is_some_and(|problem| problem.is(ProblemKind::LogDropped)));
         tokio::time::advance(Duration::from_secs(1)).await;
         assert_eq!(dropped_log_lines(), None);
     }
@@ -494,7 +494,7 @@ mod tests {
     #[test]
     fn long_lists_of_errors_are_truncated() {
         let errors = ["a", "b", "c", "d", "e"].map(str::to_owned);
-        let reason = |count: usize| Rejection::new(KnownKind::Config, &errors[..count]).reason;
+        let reason = |count: usize| Rejection::new(ProblemKind::Config, &errors[..count]).reason;
         assert_eq!(
             [reason(1), reason(3), reason(5)],
             ["a", "a; b; c", "a; b; c; and 2 more"]
@@ -505,10 +505,10 @@ mod tests {
     async fn a_lasting_problem_is_logged_once_a_day() {
         let problem = |kind| Problem::new(kind, String::new(), String::new());
         let problems = [
-            problem(KnownKind::Generation),
-            problem(KnownKind::Peers),
-            problem(KnownKind::Certificates),
-            problem(KnownKind::Certificates),
+            problem(ProblemKind::Generation),
+            problem(ProblemKind::Peers),
+            problem(ProblemKind::Certificates),
+            problem(ProblemKind::Certificates),
         ];
         let start = Instant::now();
         let mut throttles = throttles(start);

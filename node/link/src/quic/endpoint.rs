@@ -11,11 +11,11 @@ use mesh_io::net::Network;
 use mesh_proto::name::NodeName;
 use mesh_proto::wire::{ALPN_AGENT, ALPN_PEER, ALPN_USER};
 pub use mesh_quic::endpoint::Shard;
+use mesh_quic::keys::EndpointKeys;
 use mesh_quic::random::Random;
 use mesh_quic::{ClientConfig, endpoint};
 
 use super::driver::ServerConfigs;
-use super::keys::EndpointKeys;
 
 /// An endpoint could not be created.
 #[derive(Debug, thiserror::Error)]
@@ -231,22 +231,6 @@ pub fn user_client_config(parts: &EndpointParts<'_>) -> Result<ClientConfig, End
     let time = parts.clock.provider();
     let tls = certs::client_config(parts.credentials, ALPN_USER, None, time)?;
     client_config(tls, parts.config, parts.random)
-}
-
-/// The former name of [`outgoing`].
-#[deprecated(note = "renamed to `outgoing`")]
-pub fn dialling(
-    parts: &EndpointParts<'_>,
-    remote: SocketAddr,
-) -> Result<BoundEndpoint, EndpointError> {
-    outgoing(parts, remote)
-}
-
-/// The former name of [`config_for_remote`].
-#[deprecated(note = "renamed to `config_for_remote`")]
-#[must_use]
-pub fn towards(config: &QuicConfig, network: &dyn Network, remote: SocketAddr) -> QuicConfig {
-    config_for_remote(config, network, remote)
 }
 
 fn client_config(

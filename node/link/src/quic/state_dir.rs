@@ -14,9 +14,8 @@ use certs::atomic::{self, Durability, FileAccess};
 use certs::{Credentials, FileKinds};
 use data_encoding::BASE64;
 use mesh_os::fs::{is_elevated, is_own, other_readers};
+use mesh_quic::keys::EndpointKeys;
 use rand::Rng;
-
-use super::keys::EndpointKeys;
 
 /// The state directory could not be used.
 #[derive(Debug, thiserror::Error)]
@@ -155,11 +154,6 @@ impl StateDir {
     #[doc(hidden)]
     pub fn path(&self) -> &Path {
         &self.path
-    }
-
-    /// Returns the lock that all versions use.
-    pub(super) fn into_lock(self) -> Option<File> {
-        self.locks.file
     }
 
     /// Stores the epoch of this start, and the keys if there are none. Blocks.

@@ -7,11 +7,11 @@ use mesh_config::QuicConfig;
 use mesh_io::clock::WallClock;
 use mesh_io::net::SystemNetwork;
 use mesh_proto::wire::ALPN_AGENT;
+use mesh_quic::keys::EndpointKeys;
 use mesh_quic::random::Random;
 
 use super::Connection;
 use super::endpoint::{EndpointParts, Shard, agent_client_config, listen};
-use super::keys::EndpointKeys;
 use super::transport::admit;
 
 /// Both sides of a connection.

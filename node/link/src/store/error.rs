@@ -93,12 +93,6 @@ fn conflict(current: Revision) -> String {
 }
 
 impl StoreError {
-    /// Whether a retry may succeed without intervention.
-    #[must_use]
-    pub fn is_transient(&self) -> bool {
-        matches!(self, Self::Unreachable { .. } | Self::Compacted)
-    }
-
     #[doc(hidden)]
     pub fn corrupt(path: &Path, what: impl Into<String>) -> Self {
         let (path, what) = (path.to_owned(), what.into());

@@ -5,11 +5,11 @@
 //! does not repeat the failure of another.
 
 use instant_acme::{AuthorizationState, ChallengeStatus, ChallengeType};
-use mesh_config::{IngressProtocol, IngressSpec};
+use mesh_config::{IngressConfig, IngressProtocol};
 
 use super::failure::AcmeFailure;
 
-pub(super) fn expects_http(ingress: &IngressSpec) -> bool {
+pub(super) fn expects_http(ingress: &IngressConfig) -> bool {
     matches!(ingress.protocol, IngressProtocol::Sites { .. })
         && (!ingress.has_tls() || !ingress.trusted_proxies().is_empty())
 }

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mesh_config::{AgentSelector, AuthSpec, IngressSpec, Site};
+use mesh_config::{AgentSelector, IngressAuth, IngressConfig, Site};
 use mesh_proto::actor::Actor;
 use mesh_proto::grant::{DialScope, Policy};
 use mesh_proto::name::{AgentName, Cluster, NodeName};
@@ -28,7 +28,7 @@ const ANNOUNCED_MAX: usize = 100_000;
 pub(super) struct OnDemandSites {
     sites: Arc<SiteTable<Site>>,
     /// Each has the principal of its anonymous visitors.
-    ingresses: Vec<(IngressSpec, Actor)>,
+    ingresses: Vec<(IngressConfig, Actor)>,
 }
 
 impl OnDemandSites {
@@ -39,7 +39,7 @@ impl OnDemandSites {
         }
     }
 
-    pub(super) fn add_ingress(&mut self, ingress: &IngressSpec, anonymous: &Actor) {
+    pub(super) fn add_ingress(&mut self, ingress: &IngressConfig, anonymous: &Actor) {
         if self.sites.iter().any(|it| ingress.orders_on_demand(it)) {
             self.ingresses.push((ingress.clone(), anonymous.clone()));
         }
@@ -73,7 +73,7 @@ impl OnDemandSites {
         &self,
         site: &Site,
         name: &str,
-    ) -> impl Iterator<Item = &(IngressSpec, Actor)> {
+    ) -> impl Iterator<Item = &(IngressConfig, Actor)> {
         let ingresses = self.ingresses.iter();
         ingresses.filter(move |(it, _)| it.orders_on_demand(site) && !it.has_certificate_file(name))
     }
@@ -95,8 +95,8 @@ impl OnDemandSites {
         // A site with exactly this name takes precedence.
         let found = self.sites.lookup(&name)?;
         let serving = found.for_path(&site.path)?;
-        let may_visit = |(ingress, visitor): &(IngressSpec, Actor)| match site.auth_at(ingress) {
-            AuthSpec::Open | AuthSpec::Login(_) | AuthSpec::Sso(_) => {
+        let may_visit = |(ingress, visitor): &(IngressConfig, Actor)| match site.auth_at(ingress) {
+            IngressAuth::Open | IngressAuth::Login(_) | IngressAuth::Sso(_) => {
                 let (scope, agent) = (DialScope::Agent(agent), agent.clone().into());
                 let visitor = visitor.clone().choosing_target(site.lets_client_choose());
                 let rights = policy.of(&visitor.principal, &visitor.attributes);
@@ -104,7 +104,7 @@ impl OnDemandSites {
                 grant.is_ok()
             }
             // Each visitor has a principal of their own.
-            AuthSpec::Tokens(_) | AuthSpec::ClientCa(_) | AuthSpec::Users => true,
+            IngressAuth::Tokens(_) | IngressAuth::ClientCa(_) | IngressAuth::Users => true,
         };
         let is_published = serving.label == site.label
             && site.backend(&found)?.target == *service

@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use certs::format_utc;
-use mesh_config::api::admin_api::{KnownKind, Problem};
+use mesh_config::api::admin_api::{Problem, ProblemKind};
 
 use super::schedule::{Demand, NameState};
 
@@ -147,7 +147,7 @@ impl Quotas {
             let what = "new names get no certificate on demand, because the proxy cannot count them in its state directory";
             let remedy = "make proxy.state_dir readable and writable; the log has the error";
             return vec![Problem::new(
-                KnownKind::AcmeLimit,
+                ProblemKind::AcmeLimit,
                 what.into(),
                 remedy.into(),
             )];
@@ -175,7 +175,7 @@ impl Quotas {
             let remedy = format!(
                 "{wait}raise proxy.acme_names_per_week if the authority allows more, {WILDCARD}"
             );
-            problems.push(Problem::new(KnownKind::AcmeLimit, what, remedy));
+            problems.push(Problem::new(ProblemKind::AcmeLimit, what, remedy));
         }
         if is_near(self.kept, ON_DEMAND_NAMES_MAX) {
             let what = format!(
@@ -183,7 +183,7 @@ impl Quotas {
                 self.kept
             );
             let remedy = format!("wait until the certificates of unused names expire, {WILDCARD}");
-            problems.push(Problem::new(KnownKind::AcmeLimit, what, remedy));
+            problems.push(Problem::new(ProblemKind::AcmeLimit, what, remedy));
         }
         problems
     }

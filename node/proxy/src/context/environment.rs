@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
-use mesh_config::CommonSpec;
+use mesh_config::CommonConfig;
 use mesh_io::clock::WallClock;
 use mesh_io::net::Network;
 use mesh_link::hooks::Hooks;
 use mesh_link::observe::metrics::NodeMetrics;
 use mesh_link::quic::endpoint::EndpointParts;
-use mesh_link::quic::keys::EndpointKeys;
 use mesh_link::targets::AttemptLimits;
+use mesh_quic::keys::EndpointKeys;
 use mesh_quic::random::Random;
 
 use super::metrics::ProxyMetrics;
@@ -30,7 +30,7 @@ impl Environment {
     /// The parts from which endpoints are created.
     pub(crate) fn endpoint_parts<'a>(
         &'a self,
-        common: &'a CommonSpec,
+        common: &'a CommonConfig,
         keys: &'a EndpointKeys,
     ) -> EndpointParts<'a> {
         EndpointParts {

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use mesh_config::api::admin_api::{KnownKind, Problem};
+use mesh_config::api::admin_api::{Problem, ProblemKind};
 use mesh_io::live::Live;
 use mesh_link::observe::problems::listed;
 use mesh_proto::distance::is_near;
@@ -218,7 +218,7 @@ fn describe(shares: &Shares, ranked: &Shares) -> Option<Problem> {
         .collect();
     listed(&named).map(|named| {
         Problem::new(
-            KnownKind::Imbalance,
+            ProblemKind::Imbalance,
             format!(
                 "the agents are spread unevenly: the mean of {} proxies is {mean}, but {named}",
                 shares.len()

@@ -3,7 +3,7 @@
 use http::header::{AUTHORIZATION, COOKIE, ORIGIN};
 use http::{HeaderMap, HeaderValue, Method};
 use mesh_config::secret::Digest;
-use mesh_config::{AuthSpec, TokenTable};
+use mesh_config::{IngressAuth, TokenTable};
 use mesh_io::http::web;
 use mesh_proto::name::TokenName;
 use mesh_proto::principal::Principal;
@@ -184,7 +184,7 @@ fn by_token_or_password(
 /// Removes each `Authorization` that contains a token of one of `auths`, and the proxy's own cookies, whether or not
 /// the request needs them. A browser sends both to all paths of a name.
 pub(super) fn remove_tokens<'a>(
-    auths: impl IntoIterator<Item = &'a AuthSpec>,
+    auths: impl IntoIterator<Item = &'a IngressAuth>,
     headers: &mut HeaderMap,
 ) {
     remove_own_cookies(headers);

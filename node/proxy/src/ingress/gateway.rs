@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use mesh_config::{AgentSelector, AuthSpec, Backend, GatewayProtocol, IngressProtocol};
+use mesh_config::{AgentSelector, Backend, GatewayProtocol, IngressAuth, IngressProtocol};
 use mesh_io::http::connection::ConnectionState;
 use mesh_io::http::refusal;
 use mesh_io::net::Socket;
@@ -145,18 +145,18 @@ impl GatewayClient {
         let ingress = &self.server.ingress;
         let settings = ingress.settings();
         match &settings.config.auth {
-            AuthSpec::Open => Ok(ingress.actor(None)),
-            AuthSpec::Tokens(_) if password.is_empty() => Err(GatewayError::NoCredentials(
+            IngressAuth::Open => Ok(ingress.actor(None)),
+            IngressAuth::Tokens(_) if password.is_empty() => Err(GatewayError::NoCredentials(
                 "there is no token: send one of the ingress's tokens_file as the password for the proxy, as in a1:TOKEN@…",
             )),
-            AuthSpec::Tokens(tokens) => match tokens.matches(password) {
+            IngressAuth::Tokens(tokens) => match tokens.matches(password) {
                 Some(name) => Ok(Principal::Token(name.clone()).into()),
                 None => Err(GatewayError::Credentials(
                     "the token is not in the ingress's tokens_file: check that it was copied completely, and that the file of this proxy contains it",
                 )),
             },
             // The handshake may have preceded a reload.
-            AuthSpec::ClientCa(required) => {
+            IngressAuth::ClientCa(required) => {
                 let tls = settings.tls.as_ref();
                 let is_verified = self.tls.client_ca.as_ref() == Some(required)
                     || tls.is_some_and(|tls| tls.verifies(&self.tls, required));
@@ -166,11 +166,11 @@ impl GatewayClient {
                         "the client has presented no certificate of the current auth.client_ca",
                     ))
             }
-            AuthSpec::Users => {
+            IngressAuth::Users => {
                 let user = self.tls.identity.clone();
                 user.ok_or(GatewayError::NotAllowed(ONLY_USERS))
             }
-            AuthSpec::Login(_) | AuthSpec::Sso(_) => Err(GatewayError::NotAllowed(
+            IngressAuth::Login(_) | IngressAuth::Sso(_) => Err(GatewayError::NotAllowed(
                 "an ingress of this kind cannot check its auth",
             )),
         }
@@ -189,7 +189,7 @@ impl GatewayClient {
         };
         let admitted = ingress.current(self.local).and_then(|ingress| {
             let config = &ingress.settings().config;
-            if let AuthSpec::Tokens(tokens) = &config.auth {
+            if let IngressAuth::Tokens(tokens) = &config.auth {
                 client.token = tokens.find(&password).map(|(digest, _)| digest);
             }
             if let Some(keys) = config.protocol.gateway()
@@ -223,7 +223,7 @@ impl Gateway for GatewayClient {
     fn needs_password(&self) -> bool {
         matches!(
             self.server.ingress.settings().config.auth,
-            AuthSpec::Tokens(_)
+            IngressAuth::Tokens(_)
         )
     }
 
@@ -241,7 +241,7 @@ impl Gateway for GatewayClient {
         }
         self.actor(&credentials.password)?;
         // As the name of an agent, the token would appear in the logs.
-        if let AuthSpec::Tokens(tokens) = &ingress.settings().config.auth
+        if let IngressAuth::Tokens(tokens) = &ingress.settings().config.auth
             && tokens.matches(&credentials.user).is_some()
         {
             return Err(GatewayError::Credentials(
@@ -283,7 +283,7 @@ impl Gateway for GatewayClient {
                     trace: None,
                 });
         *self.slot.lock() = Some(slot.inspect_err(|it| self.report(it))?);
-        let is_visitor = ingress.settings().config.auth == AuthSpec::Open
+        let is_visitor = ingress.settings().config.auth == IngressAuth::Open
             && !client.is_some_and(|client| client.is_loopback());
         let dialled = context
             .router

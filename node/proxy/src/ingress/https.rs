@@ -3,12 +3,12 @@
 use std::net::IpAddr;
 use std::sync::{Arc, Weak};
 
-use mesh_config::{IngressSpec, https_ingresses};
+use mesh_config::{IngressConfig, https_ingresses};
 
 use super::{Ingress, IngressSettings};
 
 /// `running` has the ingresses of `specs`, in the same order.
-pub(super) fn link(running: &[Arc<Ingress>], specs: &[IngressSpec]) {
+pub(super) fn link(running: &[Arc<Ingress>], specs: &[IngressConfig]) {
     let mut links = Vec::from_iter(running.iter().map(|_| Weak::new()));
     for (plain, https) in https_ingresses(specs) {
         links[plain] = Arc::downgrade(&running[https]);

@@ -5,7 +5,7 @@ use std::sync::{Arc, Weak};
 
 use mesh_config::secret::Digest;
 use mesh_config::{
-    AliasRule, AuthSpec, Backend, IngressProtocol, RefusedAddress, Site, listens_at,
+    AliasRule, Backend, IngressAuth, IngressProtocol, RefusedAddress, Site, listens_at,
 };
 use mesh_io::tasks::or_pending;
 use mesh_link::final_end;
@@ -237,30 +237,30 @@ impl Ingress {
     fn identify(
         &self,
         settings: &IngressSettings,
-        auth: &AuthSpec,
+        auth: &IngressAuth,
         client: &AdmittedClient<'_>,
     ) -> Result<Actor, String> {
         let tls = settings.tls.as_ref().zip(client.tls);
         let user = || tls.and_then(|(acceptor, client)| acceptor.user_of_open(client));
         let actor = match auth {
-            AuthSpec::Open => Ok(self.actor(None)),
-            AuthSpec::Sso(sso) if client.person.is_some() || client.token.is_none() => client
+            IngressAuth::Open => Ok(self.actor(None)),
+            IngressAuth::Sso(sso) if client.person.is_some() || client.token.is_none() => client
                 .person
                 .and_then(|person| sso.entry_for(person))
                 .map(|_| self.actor(None))
                 .ok_or("the client has presented no login of a person in the current auth.sso"),
-            AuthSpec::Tokens(_) | AuthSpec::Sso(_) => client
+            IngressAuth::Tokens(_) | IngressAuth::Sso(_) => client
                 .token
                 .and_then(|digest| auth.tokens()?.name_of(&digest))
                 .map(|name| Principal::Token(name.clone()).into())
                 .ok_or("the client has presented no token of the current auth.tokens_file"),
-            AuthSpec::ClientCa(required) => tls
+            IngressAuth::ClientCa(required) => tls
                 .filter(|(acceptor, client)| acceptor.verifies_open(client, required))
                 .map(|_| self.actor(user().as_ref()))
                 .ok_or("the client has presented no certificate of the current auth.client_ca"),
-            AuthSpec::Users => user().ok_or(ONLY_USERS),
-            AuthSpec::Login(_) if client.has_login => Ok(self.actor(None)),
-            AuthSpec::Login(_) => Err("the client has not passed auth.forward_auth"),
+            IngressAuth::Users => user().ok_or(ONLY_USERS),
+            IngressAuth::Login(_) if client.has_login => Ok(self.actor(None)),
+            IngressAuth::Login(_) => Err("the client has not passed auth.forward_auth"),
         };
         actor.map_err(str::to_owned)
     }

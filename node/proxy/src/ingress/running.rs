@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, OnceLock, Weak};
 
-use mesh_config::{IngressProtocol, IngressSpec, ListenRange, PortSpec, ProxySpec, Site};
+use mesh_config::{IngressConfig, IngressProtocol, ListenRange, PortSpec, ProxySpec, Site};
 use mesh_io::live::Live;
 use mesh_io::net::BoxFuture;
 use mesh_io::tasks::Tasks;
@@ -283,7 +283,7 @@ pub(super) struct ConfigEntry<'a> {
     index: usize,
     /// The number of ports of all ingresses in the config.
     port_count: usize,
-    pub(super) config: &'a IngressSpec,
+    pub(super) config: &'a IngressConfig,
     sites: &'a Arc<SiteTable<Site>>,
     /// The running ingress with the same ports and protocol.
     running: Option<&'a Arc<Ingress>>,

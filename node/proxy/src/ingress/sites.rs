@@ -5,7 +5,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use mesh_config::{AuthSpec, Backend, SiteScheme};
+use mesh_config::{Backend, IngressAuth, SiteScheme};
 use mesh_io::net::Socket;
 use mesh_io::net::rewound::Rewound;
 use mesh_io::tasks::when_woken;
@@ -197,7 +197,7 @@ impl Server {
             site.filter(|site| matches!(site.scheme, SiteScheme::Passthrough))
         {
             match (auth, found.as_ref().and_then(|found| site.backend(found))) {
-                (AuthSpec::Open, Some(backend)) => {
+                (IngressAuth::Open, Some(backend)) => {
                     let is_admitted = tcp::admits(&self.ingress, "sites", Some(site), &*socket);
                     let (label, host) = (site.label.clone(), name.clone());
                     let site = PassthroughSite {

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use mesh_config::api::kube;
-use mesh_config::{AuthSpec, Backend, IngressProtocol, Site};
+use mesh_config::{Backend, IngressAuth, IngressProtocol, Site};
 use mesh_io::net::Socket;
 use mesh_link::dial::EarlyBytes;
 use mesh_proto::actor::Actor;
@@ -97,7 +97,7 @@ impl Server {
         let ingress = self.ingress.current(local);
         // Each connection is checked before its dial. An anonymous one needs no copy of its principal for that.
         if let (Ok(ingress), None) = (&ingress, current.get())
-            && ingress.settings_for(&client)?.config.auth == AuthSpec::Open
+            && ingress.settings_for(&client)?.config.auth == IngressAuth::Open
         {
             return Ok(());
         }
@@ -131,7 +131,7 @@ pub(super) fn admits(
 /// Whether a reload has removed the client's authority during its handshake.
 fn is_of_former_authority(ingress: &Ingress, client: &ClientTls) -> bool {
     let settings = ingress.settings();
-    let AuthSpec::ClientCa(required) = &settings.config.auth else {
+    let IngressAuth::ClientCa(required) = &settings.config.auth else {
         return false;
     };
     let tls = settings.tls.as_ref();

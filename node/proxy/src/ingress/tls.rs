@@ -3,7 +3,7 @@
 use std::io;
 use std::sync::{Arc, OnceLock, Weak};
 
-use mesh_config::{AuthSpec, Authorities, IngressSpec, ProxySpec};
+use mesh_config::{Authorities, IngressAuth, IngressConfig, ProxySpec};
 use mesh_io::live::Live;
 use mesh_io::net::Socket;
 use mesh_proto::actor::Actor;
@@ -80,7 +80,7 @@ impl Acceptor {
     /// # Errors
     /// If a certificate or a key cannot be used.
     pub(super) fn new(
-        config: &IngressSpec,
+        config: &IngressConfig,
         alpn: &'static [&'static [u8]],
         context: &Arc<ServerContext>,
         proxy: &IngressContext,
@@ -115,16 +115,16 @@ impl Acceptor {
     pub(super) async fn accept(
         &self,
         socket: Box<dyn Socket>,
-        auth: &AuthSpec,
+        auth: &IngressAuth,
     ) -> io::Result<(Box<dyn Socket>, ClientTls)> {
         let resolver = self.resolver()?;
         let (client_ca, config) = match auth {
             // Other identities of the cluster complete the handshake, so that they receive the reason for their refusal.
-            AuthSpec::Users => (
+            IngressAuth::Users => (
                 None,
                 self.config(self.context.user_verifier.clone(), resolver),
             ),
-            AuthSpec::ClientCa(authorities) => {
+            IngressAuth::ClientCa(authorities) => {
                 let verifier = self
                     .context
                     .verifier(authorities)
@@ -135,7 +135,10 @@ impl Acceptor {
                     self.config(verifier.clone(), resolver),
                 )
             }
-            AuthSpec::Open | AuthSpec::Tokens(_) | AuthSpec::Login(_) | AuthSpec::Sso(_) => {
+            IngressAuth::Open
+            | IngressAuth::Tokens(_)
+            | IngressAuth::Login(_)
+            | IngressAuth::Sso(_) => {
                 let create = || self.config(WebPkiClientVerifier::no_client_auth(), resolver);
                 match self.certificates {
                     ServerCertificates::Configured(_) => {

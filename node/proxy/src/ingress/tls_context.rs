@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 
 use certs::{Identity, Kind};
 use mesh_config::secret::Digest;
-use mesh_config::{AuthSpec, Authorities, CommonSpec, IngressSpec, Site};
+use mesh_config::{Authorities, CommonConfig, IngressAuth, IngressConfig, Site};
 use mesh_io::clock::WallClock;
 use mesh_link::quic::identity;
 use mesh_proto::actor::Actor;
@@ -36,12 +36,12 @@ pub(super) struct ServerContext {
 impl ServerContext {
     /// Returns `None` if no ingress has TLS.
     pub(super) fn new(
-        ingresses: &[IngressSpec],
+        ingresses: &[IngressConfig],
         sites: &SiteTable<Site>,
-        common: &CommonSpec,
+        common: &CommonConfig,
         clock: &WallClock,
     ) -> Result<Option<Arc<Self>>, IngressError> {
-        let failed = |ingress: &IngressSpec, why: String| IngressError::Tls {
+        let failed = |ingress: &IngressConfig, why: String| IngressError::Tls {
             address: ingress.listen,
             why,
         };
@@ -124,8 +124,8 @@ impl ServerContext {
         })
     }
 
-    fn add_verifier(&mut self, auth: &AuthSpec) -> Result<(), String> {
-        if let AuthSpec::ClientCa(authorities) = auth
+    fn add_verifier(&mut self, auth: &IngressAuth) -> Result<(), String> {
+        if let IngressAuth::ClientCa(authorities) = auth
             && !authorities.certificates().is_empty()
             && !self.verifiers.contains_key(&authorities.digest())
         {

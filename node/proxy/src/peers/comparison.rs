@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mesh_config::AccessSummary;
-use mesh_config::api::admin_api::{KnownKind, Problem};
+use mesh_config::api::admin_api::{Problem, ProblemKind};
 use mesh_io::message::truncated;
 use mesh_link::observe::problems::listed;
 use mesh_proto::name::NodeName;
@@ -106,7 +106,7 @@ impl Comparison {
         let (names, results): (Vec<_>, Vec<_>) = differing.unzip();
         // `listed` and `describe` return `None` for an empty list, so there is no problem if no peer differs.
         Some(Problem::new(
-            KnownKind::AccessDiffers,
+            ProblemKind::AccessDiffers,
             format!(
                 "access at this proxy has differed for over a minute from that at {}: {}",
                 listed(&names)?,

@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use mesh_config::api::admin_api::{DenyDelivery, KnownKind, Problem};
+use mesh_config::api::admin_api::{DenyDelivery, Problem, ProblemKind};
 use mesh_link::observe::problems::listed;
 use mesh_proto::wire::denials::DenialStorage;
 use tokio::time::Instant;
@@ -100,7 +100,7 @@ pub(crate) fn problem(links: &PeerLinks) -> Option<Problem> {
         "give all proxies the same CAs in tls.ca; `mesh status` at each proxy shows whether its list is full"
     };
     Some(Problem::new(
-        KnownKind::DenyListsDiffer,
+        ProblemKind::DenyListsDiffer,
         format!("the deny list of this proxy has differed for over a minute from that of {peers}"),
         remedy.into(),
     ))

@@ -27,12 +27,12 @@ use mesh_link::connect::{
     TransportGuard, check_room, fingerprint, log_replacement, race_then_greet,
 };
 use mesh_link::final_end;
-use mesh_link::quic::keys::EndpointKeys;
 use mesh_link::quic::{Connection, Endpoint, identity};
 use mesh_proto::close::CloseCode;
 use mesh_proto::denials::Scope;
 use mesh_proto::name::NodeName;
 use mesh_proto::transport_selection::PacketTransport;
+use mesh_quic::keys::EndpointKeys;
 use tokio::time::{Instant, timeout_at};
 use tracing::Instrument as _;
 

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use http::Uri;
 use mesh_config::api::admin_api::StepState;
 use mesh_config::{
-    AgentChoice, AuthSpec, Authorities, Backend, IngressSpec, Preference, Site, SiteScheme,
+    AgentChoice, Authorities, Backend, IngressAuth, IngressConfig, Preference, Site, SiteScheme,
     TargetIdentity,
 };
 use mesh_proto::actor::Actor;
@@ -106,7 +106,7 @@ impl ProxyReporter {
             let found = "clients must be accepted by the login service, which was not queried";
             let remedy = "check it with a request to the URL";
             steps.add("site", StepState::Warning, found, Some(remedy.into()));
-        } else if actor.is_none() && !matches!(auth, AuthSpec::Open | AuthSpec::Sso(_)) {
+        } else if actor.is_none() && !matches!(auth, IngressAuth::Open | IngressAuth::Sso(_)) {
             let found = "clients must authenticate, and their own grants apply";
             let remedy = "check one with --as token:NAME or --as user:NAME";
             steps.add("site", StepState::Warning, found, Some(remedy.into()));
@@ -133,10 +133,10 @@ impl ProxyReporter {
         steps: &mut Steps,
         url: &SiteUrl,
         site: &Site,
-    ) -> Option<(SocketAddr, IngressSpec)> {
+    ) -> Option<(SocketAddr, IngressConfig)> {
         let is_passthrough = matches!(site.scheme, SiteScheme::Passthrough);
         let needs_http_target = is_passthrough && !url.is_tls;
-        let serves = |ingress: &IngressSpec| {
+        let serves = |ingress: &IngressConfig| {
             if needs_http_target {
                 ingress.serves_http_target(site)
             } else {
@@ -144,7 +144,7 @@ impl ProxyReporter {
             }
         };
         let has_other_scheme =
-            |ingress: &IngressSpec| !is_passthrough && ingress.has_tls() != url.is_tls;
+            |ingress: &IngressConfig| !is_passthrough && ingress.has_tls() != url.is_tls;
         let (config, addresses) = (self.settings.config(), self.ingress_addrs.now());
         let best = addresses
             .iter()
@@ -167,7 +167,7 @@ impl ProxyReporter {
             steps.add("ingress", StepState::Blocked, found, Some(remedy.into()));
             return None;
         };
-        let is_excluded = |it: &IngressSpec| {
+        let is_excluded = |it: &IngressConfig| {
             it.serves_sites() && !it.serves(site) && it.listen.port() == url.port
         };
         if address.port() != url.port && config.ingresses.iter().any(is_excluded) {

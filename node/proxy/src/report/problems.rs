@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use mesh_config::api::admin_api::{KnownKind, Problem};
+use mesh_config::api::admin_api::{Problem, ProblemKind};
 use mesh_config::api::expiry::Lifetime;
 use mesh_config::api::expiry::future_warning;
 use mesh_link::observe::problems::{
@@ -55,7 +55,7 @@ impl ProxyReporter {
 
     fn future_certificate(&self, now: i64) -> Option<Problem> {
         Some(Problem::new(
-            KnownKind::FutureCertificate,
+            ProblemKind::FutureCertificate,
             future_warning(&self.settings.config().common.credentials, now)?,
             "correct the clocks of this host and the signer; then run `mesh setup renew` if the CA key is on this host, \
              or give the proxy a new certificate, or wait for its next renewal"
@@ -146,7 +146,7 @@ impl ProxyReporter {
             return None;
         }
         Some(Problem::new(
-            KnownKind::SignerMissing,
+            ProblemKind::SignerMissing,
             format!(
                 "the signer (agent {signer}) is connected to no proxy, so no certificate is renewed or enrolled"
             ),
@@ -166,7 +166,7 @@ impl ProxyReporter {
             .collect();
         agents.dedup();
         Some(Problem::new(
-            KnownKind::FailedOver,
+            ProblemKind::FailedOver,
             format!("agents have failed over from another zone: {}", listed(&agents)?),
             "check the proxies near them, which `mesh status` on an agent names; the agents return by themselves, unless rebalancing is off".into(),
         ))
@@ -179,7 +179,7 @@ impl ProxyReporter {
             .recently_expired(EXPIRED_ATTEMPT_AGE_MAX);
         agents.retain(|agent| !self.directory.is_connected(&agent.into()));
         Some(Problem::new(
-            KnownKind::AgentCertificates,
+            ProblemKind::AgentCertificates,
             format!(
                 "agents with an expired certificate have tried to connect: {}",
                 listed(&agents)?
@@ -192,7 +192,7 @@ impl ProxyReporter {
         let start = self.membership.start();
         let later = start.superseded_by?;
         Some(Problem::new(
-            KnownKind::Superseded,
+            ProblemKind::Superseded,
             format!(
                 "peers report a later start of {}, with epoch {later} (this one: {}): this proxy takes no part in the mesh",
                 self.settings.name, start.epoch
@@ -210,7 +210,7 @@ impl ProxyReporter {
     fn peer_problems(&self, members: &[KnownMember]) -> Vec<Problem> {
         let mut problems = Vec::new();
         let mut problem = |what: String, remedy: &str| {
-            problems.push(Problem::new(KnownKind::Peers, what, remedy.into()));
+            problems.push(Problem::new(ProblemKind::Peers, what, remedy.into()));
         };
         if self.links.all().is_empty() && !self.settings.config().peers.is_empty() {
             let failure = self.links.failures().into_iter().next();
@@ -259,7 +259,7 @@ impl ProxyReporter {
             let processes = self.directory.processes(&agent, &self.links);
             let (count, addresses) = (processes.len(), listed(&processes)?);
             (count > 1).then(|| Problem::new(
-                KnownKind::AgentsCloned,
+                ProblemKind::AgentsCloned,
                 format!("{count} live processes have the identity of the agent {agent}, at {addresses}"),
                 "two machines share one identity, or a former process still runs: issue each its own certificate, or stop one".into(),
             ))
@@ -276,7 +276,7 @@ fn missing_agents_problem(missing: &[NodeName]) -> Option<Problem> {
         count => format!("{count} expected agents are connected to no proxy: {names}"),
     };
     Some(Problem::new(
-        KnownKind::AgentsMissing,
+        ProblemKind::AgentsMissing,
         what,
         "check that they run, and read their logs; `mesh agents` shows when and why they were lost; \
          remove the names of former agents from proxy.expected_agents_file".into(),
@@ -303,7 +303,7 @@ fn agent_certificates_problem(
         count => format!("the certificates of {count} connected agents end soon: {texts}"),
     };
     Some(Problem::new(
-        KnownKind::AgentCertificates,
+        ProblemKind::AgentCertificates,
         what,
         "check the signer, if the cluster has one, or issue them again and replace the files of the agents, \
          which then use the new ones at once; an agent that cannot save its renewed certificate reports the one in \
@@ -323,7 +323,7 @@ fn generation_problems(proxies: &[Rollout<'_>]) -> Vec<Problem> {
             .map(|proxy| format!("{} ({})", proxy.name, proxy.generation.0))
             .collect();
         listed(&left).map(|left| Problem::new(
-            KnownKind::Generation,
+            ProblemKind::Generation,
             format!(
                 "agents leave proxies of the group {group} whose generation is below its highest, {}: {left}",
                 highest.0

@@ -1,7 +1,7 @@
 //! Single sign-on: who can visit a site, and the peers that are too old.
 
 use mesh_config::Site;
-use mesh_config::api::admin_api::{KnownKind, Problem};
+use mesh_config::api::admin_api::{Problem, ProblemKind};
 use mesh_config::api::sso::PERSON_PREFIX;
 use mesh_link::observe::problems::listed;
 use mesh_proto::actor::{Actor, UserAttributes};
@@ -35,7 +35,7 @@ impl ProxyReporter {
             return None;
         }
         Some(Problem::new(
-            KnownKind::Peers,
+            ProblemKind::Peers,
             format!(
                 "proxies are too old for single sign-on, and refuse its logins: {}",
                 listed(&self.peers_without_sso())?

@@ -1,7 +1,7 @@
 //! `/api/v1/user-ingresses`: where `mesh kube login` sends kubectl.
 
 use mesh_config::api::admin_api::UserIngress;
-use mesh_config::{AuthSpec, IngressProtocol};
+use mesh_config::{IngressAuth, IngressProtocol};
 
 use super::ProxyReporter;
 
@@ -11,7 +11,7 @@ impl ProxyReporter {
         let (config, addresses) = (self.settings.config(), self.ingress_addrs.now());
         let ingresses = config.ingresses.iter().zip(addresses.iter());
         ingresses
-            .filter(|(it, _)| it.auth == AuthSpec::Users && it.protocol == IngressProtocol::Http)
+            .filter(|(it, _)| it.auth == IngressAuth::Users && it.protocol == IngressProtocol::Http)
             .map(|(ingress, address)| UserIngress {
                 port: address.first.port(),
                 public_url: ingress.kind_keys.public_url.clone(),

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mesh_config::ProxySpec;
-use mesh_config::api::admin_api::{KnownKind, Problem};
+use mesh_config::api::admin_api::{Problem, ProblemKind};
 use mesh_io::disk::run_blocking;
 use mesh_io::live::Live;
 use mesh_link::quic::state_dir::StateDir;
@@ -37,7 +37,7 @@ pub(crate) fn open_default(config: &ProxySpec, rng: &mut dyn Rng) -> Option<Stat
 pub(crate) fn store(directory: &mut StateDir, epoch: u64, problem: &Live<Option<Problem>>) {
     let failure = directory.store(epoch).err();
     let now = failure.as_ref().map(|error| Problem::new(
-        KnownKind::StateDir,
+        ProblemKind::StateDir,
         format!("the state of this proxy cannot be stored: {error}"),
         format!(
             "{}; it is stored within a minute then. Until then, agents may take up to quic.idle_timeout to notice a restart",

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use mesh_config::{AuthFiles, DenyList, ProxySpec, Reloaded};
 use mesh_link::quic::Endpoint;
-use mesh_link::quic::keys::EndpointKeys;
+use mesh_quic::keys::EndpointKeys;
 use parking_lot::Mutex;
 
 use super::{StartError, advertised};

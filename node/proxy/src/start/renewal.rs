@@ -7,9 +7,9 @@ use mesh_config::RenewalSettings;
 use mesh_io::changes::Watcher;
 use mesh_link::connect::{Fingerprint, fingerprint};
 use mesh_link::quic::Endpoint;
-use mesh_link::quic::keys::EndpointKeys;
 use mesh_link::renewal::{self, AttemptError, Renewer, RenewingNode};
 use mesh_proto::name::NodeName;
+use mesh_quic::keys::EndpointKeys;
 
 use crate::context::environment::Environment;
 use crate::context::settings::ProxySettings;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use certs::TrustedClusters as _;
-use mesh_config::{AgentBase, AgentSpec, CommonSpec};
+use mesh_config::{AgentConfig, AgentSpec, CommonConfig};
 use mesh_io::tasks::Tasks;
 use mesh_pool::foreign::ForeignCluster;
 use mesh_pool::tunnel::{PoolHandle, PoolParts, TunnelDenials, TunnelPool};
@@ -238,16 +238,13 @@ impl TunnelMaintainer<'_> {
     }
 
     /// Returns `base` with the part of the proxy's settings that applies to the pools.
-    fn pool_settings(&self, mut base: AgentBase) -> AgentSpec {
+    fn pool_settings(&self, mut base: AgentConfig) -> AgentSpec {
         let own = self.context.settings.config();
-        base.common = CommonSpec {
-            quic: own.common.quic.clone(),
-            drain_deadline: own.common.drain_deadline,
-            ..CommonSpec::new(own.common.credentials.clone())
-        };
+        base.common = CommonConfig::new(own.common.credentials.clone());
+        base.common.quic = own.common.quic.clone();
+        base.common.drain_deadline = own.common.drain_deadline;
         AgentSpec {
             transport: own.transport.clone(),
-            keys: own.keys.clone(),
             ..AgentSpec::new(base)
         }
     }
@@ -301,7 +298,7 @@ impl TunnelMaintainer<'_> {
 
     fn start(&self, spec: &PoolSpec) -> TunnelPool {
         let credentials = self.context.settings.config().common.credentials.clone();
-        let mut config = AgentBase::new(credentials, spec.addresses.clone());
+        let mut config = AgentConfig::new(credentials, spec.addresses.clone());
         config.connection_count = Some(spec.connections);
         let other = ForeignCluster {
             cluster: self.cluster.clone(),

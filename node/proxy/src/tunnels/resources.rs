@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use mesh_config::api::admin_api::{KnownKind, Problem, StoreReport, TunnelReport, Tunnels};
+use mesh_config::api::admin_api::{Problem, ProblemKind, StoreReport, TunnelReport, Tunnels};
 use mesh_io::changes::Changes;
 use mesh_io::clock::WallClock;
 use mesh_link::observe::metrics::MetricsError;
@@ -351,7 +351,7 @@ impl Resources {
         if let Some(error) = &store.error {
             let since = Duration::from_secs(store.stale_seconds.unwrap_or_default() as u64);
             problems.push(Problem::new(
-                KnownKind::Store,
+                ProblemKind::Store,
                 format!(
                     "the store of tunnels {} cannot be read for {}: {error}",
                     store.url,
@@ -373,7 +373,7 @@ impl Resources {
                 _ => return None,
             };
             Some(Problem::new(
-                KnownKind::Tunnels,
+                ProblemKind::Tunnels,
                 what,
                 remedy,
             ))

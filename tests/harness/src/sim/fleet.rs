@@ -140,7 +140,7 @@ impl<'a> FleetBuilder<'a> {
 
     fn plan_proxy(&self, plan: &mut ProxyPlan) -> Result {
         if let Some(settings) = &self.proxy_settings {
-            plan.settings = settings.clone();
+            plan.load(settings);
         }
         self.change_proxy.map_or(Ok(()), |change| change(plan))
     }

@@ -72,25 +72,11 @@ impl From<&NodeId> for HostId {
 
 struct Node {
     name: String,
-    config: NodeConfig,
     settings: Settings,
     hooks: Hooks,
     clock: Arc<Clock>,
     starts: u64,
     bound: Option<Bound>,
-}
-
-impl Node {
-    /// Returns `settings` with the values of `config`, and the denied identities of both.
-    fn all_settings(&self) -> Settings {
-        let mut settings = self.settings.clone();
-        settings.edit_config(|config| {
-            let denied = config.common().denied.clone();
-            *config = self.config.clone();
-            config.common_mut().denied.extend(denied);
-        });
-        settings
-    }
 }
 
 /// A simulated network with its nodes.
@@ -226,10 +212,8 @@ impl World {
                 std::fs::create_dir(dir)?;
                 std::fs::write(dir.join("epoch"), format!("{EPOCH}\n"))?;
             }
-            let config = NodeConfig::Proxy(Box::new(plan.config));
-            let node = self
-                .start(name, host, config, plan.settings, plan.hooks)
-                .await?;
+            plan.settings.0.base = NodeConfig::Proxy(Box::new(plan.config));
+            let node = self.start(name, host, plan.settings, plan.hooks).await?;
             self.proxies.push(node);
             started.push(node);
         }
@@ -290,11 +274,8 @@ impl World {
                 Some(nat) => self.net.add_host_behind(&name, nat),
                 None => self.net.add_host(&name),
             };
-            let config = NodeConfig::Agent(Box::new(plan.config));
-            started.push(
-                self.start(name, host, config, plan.settings, plan.hooks)
-                    .await?,
-            );
+            plan.settings.0.base = NodeConfig::Agent(Box::new(plan.config));
+            started.push(self.start(name, host, plan.settings, plan.hooks).await?);
         }
         Ok(started)
     }
@@ -303,27 +284,18 @@ impl World {
         &mut self,
         name: String,
         host: HostId,
-        config: NodeConfig,
         settings: Settings,
         hooks: Hooks,
     ) -> Result<NodeId> {
-        let node = self.add(name, host, config, settings, hooks);
+        let node = self.add(name, host, settings, hooks);
         self.build(node).await?;
         Ok(node)
     }
 
-    fn add(
-        &mut self,
-        name: String,
-        host: HostId,
-        config: NodeConfig,
-        settings: Settings,
-        hooks: Hooks,
-    ) -> NodeId {
+    fn add(&mut self, name: String, host: HostId, settings: Settings, hooks: Hooks) -> NodeId {
         let index = self.nodes.len();
         self.nodes.push(Node {
             name,
-            config,
             settings,
             hooks,
             clock: Arc::new(self.clock.for_host()),
@@ -352,7 +324,7 @@ impl World {
     async fn build(&mut self, id: NodeId) -> Result {
         let parts = self.next_parts(id);
         let node = &mut self.nodes[id.index];
-        let bound = Box::pin(app::start(node.all_settings(), parts)).await;
+        let bound = Box::pin(app::start(node.settings.clone(), parts)).await;
         let bound = bound.with_context(|| format!("cannot start {}", node.name))?;
         // These metrics are those of the test process. Reading /proc for each node would be the slowest part of
         // gathering its metrics.
@@ -401,10 +373,22 @@ impl World {
 
     /// Returns the config for the next restart or reload of a node.
     pub fn config(&mut self, node: NodeId) -> &mut NodeConfig {
-        &mut self.nodes[node.index].config
+        &mut self.nodes[node.index].settings.0.base
     }
 
-    /// Returns the settings beside [`World::config`] for the next restart or reload of a node.
+    /// Takes the settings of a file for the next restart or reload of a proxy, as [`ProxyPlan::load`] does.
+    pub fn load(&mut self, proxy: NodeId, file: &Settings) {
+        let settings = self.settings(proxy);
+        let mut loaded = file.clone();
+        if let (NodeConfig::Proxy(own), NodeConfig::Proxy(new)) =
+            (&settings.0.base, &mut loaded.0.base)
+        {
+            plans::keep_place(own, new);
+        }
+        *settings = loaded;
+    }
+
+    /// Returns all settings for the next restart or reload of a node.
     pub fn settings(&mut self, node: NodeId) -> &mut Settings {
         &mut self.nodes[node.index].settings
     }
@@ -420,7 +404,7 @@ impl World {
     /// If the node is not running, or rejects the config.
     pub fn reload(&mut self, node: NodeId) -> Result {
         let node = &mut self.nodes[node.index];
-        let settings = node.all_settings();
+        let settings = node.settings.clone();
         let bound = node.bound.as_mut().context("the node is not running")?;
         bound.apply(settings)?;
         Ok(())

@@ -28,7 +28,8 @@ fn with_sites(world: &World, keys: &str, sites: &[&str], tokens: &str) -> Result
 }
 
 fn change(world: &mut World, proxy: NodeId, sites: &[&str], tokens: &str) -> Result {
-    *world.settings(proxy) = with_sites(world, "", sites, tokens)?;
+    let file = with_sites(world, "", sites, tokens)?;
+    world.load(proxy, &file);
     world.reload(proxy)
 }
 
@@ -82,7 +83,8 @@ fn a_removal_at_one_proxy_is_a_problem_at_both() -> Result {
             // No process that has had the site meets one without it.
             world.stop(second).await?;
             world.stop(first).await?;
-            *world.settings(first) = with_sites(world, "", &["b.test"], "")?;
+            let file = with_sites(world, "", &["b.test"], "")?;
+            world.load(first, &file);
             world.restart(first).await?;
             world.restart(second).await?;
             world.until("a mesh", |w| is_meshed(w, &proxies)).await?;
@@ -103,12 +105,12 @@ fn differences_that_are_meant_stay_quiet() -> Result {
         let off = with_sites(world, "proxy.compare_access = false", &["a.test"], "")?;
         let proxies = world
             .start_proxies_with(6, &mut |index, plan| {
-                plan.settings = other.clone();
+                plan.load(&other);
                 match index {
-                    0 => plan.settings = usual.clone(),
+                    0 => plan.load(&usual),
                     1 => plan.config.group = "other".parse()?,
                     2 => plan.config.generation = Generation(99),
-                    3 => plan.settings = off.clone(),
+                    3 => plan.load(&off),
                     4 => plan.hooks.on_frame = Some(Arc::new(without_digests)),
                     _ => {}
                 }

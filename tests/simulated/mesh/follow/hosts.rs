@@ -160,9 +160,8 @@ impl<'w> Hosts<'w> {
     }
 
     pub(super) async fn restart(&mut self, index: usize) -> Result {
-        let (node, mut settings): (_, Settings) =
-            (self.proxies[index], resolve(&self.sources(index))?.settings);
-        settings.edit_config(|config| *self.world.config(node) = config.clone());
+        let node = self.proxies[index];
+        let settings = resolve(&self.sources(index))?.settings;
         *self.world.settings(node) = settings;
         self.world.restart(node).await
     }

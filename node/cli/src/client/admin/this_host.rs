@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use mesh_config::AdminListen;
-use mesh_config::CommonSpec;
+use mesh_config::CommonConfig;
 use mesh_config::api::admin_api::Status;
 use mesh_config::setup_layout::{ADMIN_SOCKET, RUNTIME_ROOT, STATE_ROOT};
 use mesh_io::net::{Network as _, SystemNetwork};
@@ -31,7 +31,7 @@ const SERVICE_ROOTS: [&str; 2] = [RUNTIME_ROOT, STATE_ROOT];
 ///
 /// A node with a TCP listener gets none, because that may require a token. A node with a socket of its own gets one only
 /// if commands do not look at that place.
-pub(crate) fn default_socket(node: &CommonSpec) -> Option<PathBuf> {
+pub(crate) fn default_socket(node: &CommonConfig) -> Option<PathBuf> {
     match node.admin.as_ref().map(|admin| &admin.listen) {
         Some(AdminListen::Tcp(_)) => return None,
         Some(AdminListen::Unix(path)) if is_of_service(path) => return None,

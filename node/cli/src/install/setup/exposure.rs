@@ -6,7 +6,7 @@ use std::borrow::Cow;
 use std::net::{Ipv4Addr, SocketAddr};
 
 use mesh_config::{
-    AgentSelector, Backend, Entrance, IngressSpec, ProxySpec, RoleSpec, Settings, Site, Via,
+    AgentSelector, Backend, Entrance, IngressConfig, ProxySpec, RoleSpec, Settings, Site, Via,
 };
 use mesh_link::observe::problems::listed;
 use mesh_proto::actor::Actor;
@@ -84,7 +84,7 @@ struct Published<'a> {
     /// Only examples, if the host name selects them.
     backends: Vec<Backend>,
     /// The ingresses at which it needs neither credentials nor an address in `allow_from`.
-    open_at: Vec<&'a IngressSpec>,
+    open_at: Vec<&'a IngressConfig>,
     /// Whether another ingress admits some clients, and demands one of those.
     has_protected_entrance: bool,
 }

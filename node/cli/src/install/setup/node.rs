@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use clap::Args;
 use mesh_config::{
-    Format, IngressSpec, ProxySpec, ReloadPlan, Resolved, RoleSpec, Settings, WarningKind,
+    Format, IngressConfig, ProxySpec, ReloadPlan, Resolved, RoleSpec, Settings, WarningKind,
 };
 use mesh_os::fs::Lock;
 use mesh_proto::name::{AgentRef, NodeName};
@@ -123,7 +123,7 @@ impl Proxy {
     }
 
     /// The ingresses that serve sites.
-    pub(super) fn ingresses(&self) -> impl Iterator<Item = &IngressSpec> {
+    pub(super) fn ingresses(&self) -> impl Iterator<Item = &IngressConfig> {
         self.spec.ingresses.iter().filter(|it| it.serves_sites())
     }
 

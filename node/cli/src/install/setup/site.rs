@@ -6,7 +6,7 @@ mod sso;
 
 use clap::Args;
 use mesh_config::api::admin_api::ExplainRequest;
-use mesh_config::{AuthSpec, Site, WarningKind};
+use mesh_config::{IngressAuth, Site, WarningKind};
 use mesh_proto::name::NodeName;
 
 use self::scheme::SchemeArgs;
@@ -291,7 +291,7 @@ fn require_file(proxy: &Proxy, site: &str) -> Result<(), CliError> {
 /// Returns the principal of a visitor at the ingress that serves sites, with HTTPS if there is one.
 fn anonymous_visitor(proxy: &Proxy) -> Option<String> {
     let ingresses = proxy.spec.ingresses.iter();
-    let open = ingresses.filter(|it| it.serves_sites() && it.auth == AuthSpec::Open);
+    let open = ingresses.filter(|it| it.serves_sites() && it.auth == IngressAuth::Open);
     let ingress = open.min_by_key(|it| !it.has_tls())?;
     Some(format!("ingress:{}", ingress.listen))
 }

@@ -4,9 +4,9 @@
 use std::time::Duration;
 
 use http::{Method, StatusCode};
-use mesh_config::CommonSpec;
+use mesh_config::CommonConfig;
 use mesh_config::api::admin_api::{
-    DenyMatches, DenyQuery, DenyScope, DetailedExplanation, ExplainRequest, KnownKind, Peer,
+    DenyMatches, DenyQuery, DenyScope, DetailedExplanation, ExplainRequest, Peer, ProblemKind,
     ReloadState, SiteList, SiteTls, SiteTlsState, SitesQuery, Status, Step, StepState,
 };
 use mesh_io::clock::WallClock;
@@ -95,7 +95,7 @@ pub(super) struct Running {
 
 impl Running {
     /// The error is the finding for a node that cannot be queried.
-    pub(super) async fn of(node: &CommonSpec) -> Result<Self, Finding> {
+    pub(super) async fn of(node: &CommonConfig) -> Result<Self, Finding> {
         let name = node.name.as_str();
         match &node.admin {
             Some(admin) => Self::at(AdminClient::of_config(admin), name).await,
@@ -214,7 +214,7 @@ impl Running {
         let mut findings = Vec::from_iter(self.wait_for_reload().await);
         let status = self.client.get::<Status>("/api/v1/status").await;
         for problem in status.map(|it| it.problems).unwrap_or_default() {
-            if problem.is(KnownKind::Config) || problem.is(KnownKind::RestartPending) {
+            if problem.is(ProblemKind::Config) || problem.is(ProblemKind::RestartPending) {
                 findings.push(Finding::warning("config", problem.what, problem.remedy));
             }
         }

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mesh_config::{CommonSpec, QuicConfig, TransportMode, TransportSettings};
+use mesh_config::{CommonConfig, QuicConfig, TransportMode, TransportSettings};
 use mesh_io::clock::WallClock;
 use mesh_io::net::SystemNetwork;
 use mesh_link::connect::{
@@ -13,12 +13,12 @@ use mesh_link::connect::{
 };
 use mesh_link::observe::metrics::{MetricsError, NodeMetrics};
 use mesh_link::quic::endpoint::EndpointParts;
-use mesh_link::quic::keys::EndpointKeys;
 use mesh_link::quic::{CloseReason, Connection, ConnectionError, frames, identity};
 use mesh_proto::close::CloseCode;
 use mesh_proto::name::NodeName;
 use mesh_proto::transport_selection::PacketTransport;
 use mesh_proto::wire::{Answer, Open, OpenControl, Opened};
+use mesh_quic::keys::EndpointKeys;
 use mesh_quic::random::Random;
 use prometheus::Registry;
 use tokio::net::UdpSocket;
@@ -38,7 +38,7 @@ const KEEPALIVE: Duration = Duration::from_millis(50);
 /// Dials with the config of the node.
 #[derive(Debug)]
 pub(super) struct Prober {
-    pub(super) common: CommonSpec,
+    pub(super) common: CommonConfig,
     pub(super) role: ClientRole<'static>,
     pub(super) mode: TransportMode,
     pub(super) transports: Arc<Transports>,
@@ -86,7 +86,7 @@ impl From<DialFailure> for Finding {
 
 impl Prober {
     pub(super) fn new(
-        common: &CommonSpec,
+        common: &CommonConfig,
         transport: &TransportSettings,
         role: ClientRole<'static>,
     ) -> Result<Self, MetricsError> {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use certs::format_utc;
 use futures_util::stream::{self, StreamExt as _};
 use mesh_config::api::expiry::{Lifetime, future_warning};
-use mesh_config::{AgentBase, CommonSpec, DefaultShards, NodeSpec, RoleBase};
+use mesh_config::{AgentConfig, CommonConfig, DefaultShards, NodeConfig, NodeSpec};
 use mesh_io::clock::WallClock;
 use mesh_io::net::{self, Network as _, connector};
 use mesh_os::host::{self, ADVICE, file_limits};
@@ -34,7 +34,7 @@ pub struct OpenFiles {
 
 /// Reports the identity and expiry of the certificate. Returns `None` if it expires soon, because the config check
 /// warns of that.
-pub(super) fn certificate(common: &CommonSpec, clock: &WallClock) -> Option<Finding> {
+pub(super) fn certificate(common: &CommonConfig, clock: &WallClock) -> Option<Finding> {
     let credentials = &common.credentials;
     if let Some(found) = future_warning(credentials, clock.unix_time()) {
         let remedy = "correct the clocks of this host and the signer; then wait for the next renewal, or replace the certificate";
@@ -53,7 +53,7 @@ pub(super) fn certificate(common: &CommonSpec, clock: &WallClock) -> Option<Find
 }
 
 /// Reports when the renewal of the certificate is due. A cluster need not have a signer, so this is never a warning.
-pub(super) fn renewal(spec: &NodeSpec<RoleBase>) -> Finding {
+pub(super) fn renewal(spec: &NodeSpec<NodeConfig>) -> Finding {
     let found = match &spec.renewal.signer {
         Some(signer) => {
             let due = mesh_link::renewal::due(&spec.common().credentials);
@@ -65,7 +65,7 @@ pub(super) fn renewal(spec: &NodeSpec<RoleBase>) -> Finding {
 }
 
 /// Compares the limit of open files with the streams of one connection, because each stream may need a descriptor.
-pub(super) fn files(common: Option<&CommonSpec>, running: Option<OpenFiles>) -> Finding {
+pub(super) fn files(common: Option<&CommonConfig>, running: Option<OpenFiles>) -> Finding {
     let streams = common.map_or_else(
         || mesh_config::QuicConfig::default().streams_max,
         |common| common.quic.streams_max,
@@ -142,7 +142,7 @@ pub(super) fn cores() -> Finding {
 }
 
 /// Probes each TCP service of an agent.
-pub(super) async fn services(agent: &AgentBase) -> Vec<Finding> {
+pub(super) async fn services(agent: &AgentConfig) -> Vec<Finding> {
     let checks = agent.services.iter().map(|service| async move {
         let (name, address) = (&service.name, &service.address);
         if service.protocol == Protocol::UDP {

@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
 use futures_util::StreamExt as _;
 use futures_util::stream;
-use mesh_config::{IngressProtocol, IngressSpec, ListenRange, NodeSpec, ProxyBase};
+use mesh_config::{IngressConfig, IngressProtocol, ListenRange, NodeSpec, ProxyConfig};
 use mesh_proto::tunnel::DialAddress;
 use tokio::time::{Instant, timeout_at};
 
@@ -27,7 +27,7 @@ const NAT64_PREFIX: [u16; 6] = [0x64, 0xff9b, 0, 0, 0, 0];
 /// Checks the listeners of a proxy. `given` are further names, of sites or of the proxy. They are checked first.
 pub(crate) async fn check_ipv6<C>(
     spec: &NodeSpec<C>,
-    proxy: &ProxyBase,
+    proxy: &ProxyConfig,
     given: &[&str],
 ) -> Vec<Finding> {
     let quic = &proxy.common.quic;
@@ -47,12 +47,12 @@ pub(crate) async fn check_ipv6<C>(
                 .map(str::to_owned),
         )
         .collect();
-    let ingresses: Vec<&IngressSpec> = spec
+    let ingresses: Vec<&IngressConfig> = proxy
         .ingresses
         .iter()
-        .filter(|ingress| lacks_ipv6(ingress, &spec.ingresses))
+        .filter(|ingress| lacks_ipv6(ingress, &proxy.ingresses))
         .collect();
-    let serves = |ingress: &IngressSpec, name: &str| {
+    let serves = |ingress: &IngressConfig, name: &str| {
         let found = spec.sites.lookup(name);
         found.is_some_and(|found| found.sites().any(|site| ingress.serves(site)))
     };
@@ -102,11 +102,11 @@ fn direct_host(address: &str) -> Option<String> {
 }
 
 /// Whether the clients of other hosts connect to this ingress themselves, and find no IPv6 at its port.
-fn lacks_ipv6(ingress: &IngressSpec, all: &[IngressSpec]) -> bool {
+fn lacks_ipv6(ingress: &IngressConfig, all: &[IngressConfig]) -> bool {
     let range = ingress.bound_range();
     let has_twin = all
         .iter()
-        .map(IngressSpec::range)
+        .map(IngressConfig::range)
         .any(|other: ListenRange| {
             other.first.is_ipv6()
                 && other.protocol == range.protocol
@@ -166,7 +166,7 @@ fn of_nodes(listen: SocketAddr, names: &[&str]) -> Finding {
     )
 }
 
-fn of_ingress(ingress: &IngressSpec, names: &[&str]) -> Finding {
+fn of_ingress(ingress: &IngressConfig, names: &[&str]) -> Finding {
     let range = ingress.range();
     let mut both = range;
     both.first.set_ip(Ipv6Addr::UNSPECIFIED.into());

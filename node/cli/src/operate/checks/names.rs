@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::stream;
 use mesh_config::store_url::StoreUrl;
-use mesh_config::{HttpProxy, RoleBase, TransportMode, TransportSettings};
+use mesh_config::{HttpProxy, NodeConfig, TransportMode, TransportSettings};
 use mesh_io::net::resolve_address;
 use mesh_proto::target::Target;
 use mesh_proto::tunnel::DialAddress;
@@ -21,7 +21,7 @@ pub(super) const DEADLINE: Duration = Duration::from_secs(5);
 pub(crate) const ANY_LABEL: &str = "any-name";
 
 /// Resolves each name once, even if several keys have it.
-pub(super) async fn check(node: &RoleBase, transport: &TransportSettings) -> Vec<Finding> {
+pub(super) async fn check(node: &NodeConfig, transport: &TransportSettings) -> Vec<Finding> {
     stream::iter(names(node))
         .map(|(address, key)| check_configured(transport, address, key))
         .buffered(CONCURRENCY)
@@ -101,7 +101,7 @@ fn failed(address: &str, key: &str, why: &str) -> Finding {
 }
 
 /// Returns each name as `host:port`, with the first key that has it.
-fn names(node: &RoleBase) -> BTreeMap<String, &'static str> {
+fn names(node: &NodeConfig) -> BTreeMap<String, &'static str> {
     let mut names = BTreeMap::new();
     let mut add = |address: &str, key| {
         let address = match address.parse::<DialAddress>() {
@@ -113,7 +113,7 @@ fn names(node: &RoleBase) -> BTreeMap<String, &'static str> {
         }
     };
     match node {
-        RoleBase::Agent(agent) => {
+        NodeConfig::Agent(agent) => {
             for proxy in &agent.proxies {
                 add(proxy, "agent.proxies");
             }
@@ -123,7 +123,7 @@ fn names(node: &RoleBase) -> BTreeMap<String, &'static str> {
                 }
             }
         }
-        RoleBase::Proxy(proxy) => {
+        NodeConfig::Proxy(proxy) => {
             let quic = &proxy.common.quic;
             for peer in &proxy.peers {
                 add(peer, "proxy.peers");

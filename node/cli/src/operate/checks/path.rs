@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use mesh_config::ProxyBase;
+use mesh_config::ProxyConfig;
 use mesh_io::net::{Network as _, resolve_address};
 use mesh_link::connect::{AddressUse, ClientRole, Remote};
 use mesh_os::host::ADVICE;
@@ -246,7 +246,7 @@ impl OwnProxy {
 }
 
 /// Checks whether the proxy runs here, and whether it can be reached at its advertised addresses.
-pub(super) async fn check_self(prober: &Prober, proxy: &ProxyBase) -> OwnProxy {
+pub(super) async fn check_self(prober: &Prober, proxy: &ProxyConfig) -> OwnProxy {
     let quic = &proxy.common.quic;
     match NETWORK.bind_udp(quic.listen, 1) {
         Ok(_) => {

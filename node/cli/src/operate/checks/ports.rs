@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::SocketAddr;
 
-use mesh_config::{AdminListen, ListenRange, NodeSpec, RoleBase, WebSocketListen};
+use mesh_config::{AdminListen, ListenRange, NodeConfig, NodeSpec, WebSocketListen};
 use mesh_io::net::Network as _;
 use mesh_os::host::{self, ADVICE};
 use mesh_proto::IpProtocol;
@@ -33,22 +33,22 @@ impl SocketOwner {
 }
 
 /// Checks each port. `is_running`: a proxy of this config answers at its `quic.listen`.
-pub(super) fn check(spec: &NodeSpec<RoleBase>, is_running: bool) -> Vec<Finding> {
+pub(super) fn check(spec: &NodeSpec<NodeConfig>, is_running: bool) -> Vec<Finding> {
     let node = &spec.base;
     let sockets = LazyCell::new(ListeningSockets::read);
     let own = match node {
-        RoleBase::Proxy(proxy) if is_running => {
+        NodeConfig::Proxy(proxy) if is_running => {
             sockets.owner(IpProtocol::Udp, proxy.common.quic.listen)
         }
-        RoleBase::Proxy(_) | RoleBase::Agent(_) => None,
+        NodeConfig::Proxy(_) | NodeConfig::Agent(_) => None,
     };
     let is_own = |owner: Option<&SocketOwner>| match (node, own, owner) {
         // A running agent can only be recognized by its program name.
-        (RoleBase::Agent(_), _, Some(owner)) => is_node(owner),
+        (NodeConfig::Agent(_), _, Some(owner)) => is_node(owner),
         (_, Some(own), Some(owner)) => owner.has_same_owner(own),
         // The system hides the owners of sockets.
         (_, _, None) => is_running,
-        (RoleBase::Proxy(_), None, Some(_)) => false,
+        (NodeConfig::Proxy(_), None, Some(_)) => false,
     };
     // One finding for a range: that of its first unusable port, if it has one.
     let check_port = |key: &str, range: ListenRange| {
@@ -62,7 +62,7 @@ pub(super) fn check(spec: &NodeSpec<RoleBase>, is_running: bool) -> Vec<Finding>
                 Ok(()) => {}
                 Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
                     // The program may be the agent itself.
-                    if sockets.0.is_none() && matches!(node, RoleBase::Agent(_)) {
+                    if sockets.0.is_none() && matches!(node, NodeConfig::Agent(_)) {
                         return in_use_by_unknown(key, protocol, address);
                     }
                     let owner = sockets.owner(protocol, address);
@@ -86,7 +86,7 @@ pub(super) fn check(spec: &NodeSpec<RoleBase>, is_running: bool) -> Vec<Finding>
         .iter()
         .map(|(key, range)| check_port(key, *range))
         .collect();
-    if let RoleBase::Proxy(_) = node {
+    if let NodeConfig::Proxy(_) = node {
         findings.extend(websocket_port(spec, &listeners, check_port));
     }
     findings
@@ -94,7 +94,7 @@ pub(super) fn check(spec: &NodeSpec<RoleBase>, is_running: bool) -> Vec<Finding>
 
 /// Checks the port of the WebSocket listener. `others` are the other listeners of the proxy.
 fn websocket_port(
-    spec: &NodeSpec<RoleBase>,
+    spec: &NodeSpec<NodeConfig>,
     others: &[(String, ListenRange)],
     check_port: impl Fn(&str, ListenRange) -> Finding,
 ) -> Option<Finding> {
@@ -104,7 +104,7 @@ fn websocket_port(
         .address(spec.common().quic.listen)
         .filter(|address| address.port() != 0)?;
     let is_shared = spec
-        .ingresses
+        .ingresses()
         .iter()
         .any(|ingress| ingress.listen == address && ingress.can_accept_nodes());
     let has_port = |range: ListenRange| {
@@ -194,13 +194,13 @@ fn find_owner(protocol: IpProtocol, address: SocketAddr) -> String {
 }
 
 /// Returns the listeners of a config except that of QUIC, each with its key.
-fn listeners(spec: &NodeSpec<RoleBase>) -> Vec<(String, ListenRange)> {
+fn listeners(spec: &NodeSpec<NodeConfig>) -> Vec<(String, ListenRange)> {
     let common = spec.common();
-    let ingresses = spec.ingresses.iter().enumerate();
+    let ingresses = spec.ingresses().iter().enumerate();
     let mut listeners: Vec<_> = ingresses
         .map(|(index, ingress)| (format!("ingress[{index}].listen"), ingress.bound_range()))
         .collect();
-    if let RoleBase::Agent(agent) = &spec.base {
+    if let NodeConfig::Agent(agent) = &spec.base {
         for (index, service) in agent.services.iter().enumerate() {
             let listen = spec.sessions.listeners.get(&service.name);
             listeners.extend(listen.map(|listen| {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
-use mesh_config::{NodeSpec, RoleBase, TransportMode};
+use mesh_config::{NodeConfig, NodeSpec, TransportMode};
 use mesh_link::connect::{AddressUse, ClientRole};
 use mesh_proto::transport_selection::PacketTransport;
 
@@ -15,8 +15,8 @@ const RESOLVE_MAX: Duration = Duration::from_secs(5);
 
 /// Returns the first answer of a proxy, because each one knows the agents of its peers. Returns `None` without an
 /// answer, and for the config of a proxy.
-pub(crate) async fn connected_processes(spec: &NodeSpec<RoleBase>) -> Option<u8> {
-    let RoleBase::Agent(agent) = &spec.base else {
+pub(crate) async fn connected_processes(spec: &NodeSpec<NodeConfig>) -> Option<u8> {
+    let NodeConfig::Agent(agent) = &spec.base else {
         return None;
     };
     let prober = Prober::new(spec.common(), &spec.transport, ClientRole::Agent).ok()?;

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::KnownKind;
+use super::ProblemKind;
 
 /// A problem that an operator should know about.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -18,23 +18,27 @@ pub struct Problem {
     pub what: String,
     /// What to do.
     pub remedy: String,
-    /// The name of a kind without a variant.
+    /// The name of a kind that a later version has added.
     #[serde(skip)]
     other_kind: Option<String>,
 }
 
 impl Problem {
     #[doc(hidden)]
-    pub fn new(kind: KnownKind, what: String, remedy: String) -> Self {
-        Self::named(kind.as_str(), what, remedy)
+    pub fn new(kind: ProblemKind, what: String, remedy: String) -> Self {
+        Self {
+            kind,
+            what,
+            remedy,
+            other_kind: None,
+        }
     }
 
     /// Creates a problem whose kind may be one of a later version.
     fn named(name: &str, what: String, remedy: String) -> Self {
-        let mut released = ProblemKind::ALL.into_iter().chain([ProblemKind::Other]);
-        let kind = released.find(|kind| kind.as_str() == name);
+        let kind = ProblemKind::ALL.iter().find(|kind| kind.as_str() == name);
         Self {
-            kind: kind.unwrap_or_default(),
+            kind: kind.copied().unwrap_or(ProblemKind::Other),
             what,
             remedy,
             other_kind: kind.is_none().then(|| name.to_owned()),
@@ -43,11 +47,11 @@ impl Problem {
 
     #[doc(hidden)]
     #[must_use]
-    pub fn is(&self, kind: KnownKind) -> bool {
-        self.kind_name() == kind.as_str()
+    pub fn is(&self, kind: ProblemKind) -> bool {
+        self.kind == kind
     }
 
-    /// Returns the kind as JSON and metrics name it, also for [`ProblemKind::Other`].
+    /// Returns the kind as JSON and metrics name it, also for one of a later version, whose `kind` is `Other`.
     #[must_use]
     pub fn kind_name(&self) -> &str {
         self.other_kind.as_deref().unwrap_or(self.kind.as_str())
@@ -65,7 +69,7 @@ impl From<ProblemJson> for Problem {
     fn from(json: ProblemJson) -> Self {
         match json.kind {
             Some(name) => Self::named(&name, json.what, json.remedy),
-            None => Self::new(KnownKind::Other, json.what, json.remedy),
+            None => Self::new(ProblemKind::Other, json.what, json.remedy),
         }
     }
 }
@@ -80,96 +84,6 @@ impl From<Problem> for ProblemJson {
     }
 }
 
-/// The kinds of problems. Programs match it exhaustively, so that later kinds are [`ProblemKind::Other`], and have only a
-/// [name](Problem::kind_name).
-#[derive(
-    Debug,
-    Clone,
-    Copy,
-    Default,
-    PartialEq,
-    Eq,
-    PartialOrd,
-    Ord,
-    Hash,
-    Serialize,
-    Deserialize,
-    ToSchema,
-)]
-#[serde(rename_all = "snake_case")]
-pub enum ProblemKind {
-    /// `tls.deny` could not be read, and the previous list stays in force.
-    DenyList,
-    /// The config, or a file that it names, was rejected, and the previous one stays in force.
-    Config,
-    /// A certificate of the node has expired or will soon.
-    Certificates,
-    /// Peers know a later start of this proxy.
-    Superseded,
-    /// A proxy cannot write its state directory.
-    StateDir,
-    /// Other proxies are down, not connected, or too old for single sign-on.
-    Peers,
-    /// Agents leave proxies whose generation is not the highest of their group.
-    Generation,
-    /// Expected agents are connected to no proxy.
-    AgentsMissing,
-    /// Several processes have the identity of one agent.
-    AgentsCloned,
-    /// Certificates of agents have expired or will soon.
-    AgentCertificates,
-    /// The store of tunnels cannot be read.
-    Store,
-    /// Tunnels fail or are invalid.
-    Tunnels,
-    /// An agent is connected to fewer proxies than it should be.
-    Connections,
-    /// A kind without a variant.
-    #[default]
-    #[serde(other)]
-    Other,
-}
-
-impl ProblemKind {
-    /// All variants except `Other`.
-    pub const ALL: [Self; 13] = [
-        Self::DenyList,
-        Self::Config,
-        Self::Certificates,
-        Self::Superseded,
-        Self::StateDir,
-        Self::Peers,
-        Self::Generation,
-        Self::AgentsMissing,
-        Self::AgentsCloned,
-        Self::AgentCertificates,
-        Self::Store,
-        Self::Tunnels,
-        Self::Connections,
-    ];
-
-    /// The value of the label `kind`, as in JSON.
-    #[must_use]
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::DenyList => "deny_list",
-            Self::Config => "config",
-            Self::Certificates => "certificates",
-            Self::Superseded => "superseded",
-            Self::StateDir => "state_dir",
-            Self::Peers => "peers",
-            Self::Generation => "generation",
-            Self::AgentsMissing => "agents_missing",
-            Self::AgentsCloned => "agents_cloned",
-            Self::AgentCertificates => "agent_certificates",
-            Self::Store => "store",
-            Self::Tunnels => "tunnels",
-            Self::Connections => "connections",
-            Self::Other => "other",
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
@@ -177,21 +91,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_the_same_in_json_and_metrics() {
-        for kind in ProblemKind::ALL {
-            let json = serde_json::to_string(&kind).unwrap();
-            assert_eq!(json, format!("\"{}\"", kind.as_str()));
-            assert!(KnownKind::with_series().any(|known| known.as_str() == kind.as_str()));
-        }
-    }
-
-    #[test]
-    fn kinds_without_a_variant_keep_their_name() {
-        let json = r#"{"kind":"slow_readers","what":"a","remedy":"b"}"#;
+    fn kinds_of_later_versions_keep_their_name() {
+        let json = r#"{"kind":"later","what":"a","remedy":"b"}"#;
         let problem: Problem = serde_json::from_str(json).unwrap();
         assert_eq!(
             (problem.kind, problem.kind_name()),
-            (ProblemKind::Other, "slow_readers")
+            (ProblemKind::Other, "later")
         );
         assert_eq!(serde_json::to_string(&problem).unwrap(), json);
     }
@@ -206,8 +111,8 @@ mod tests {
                 r#"{"kind":"later","what":"a","remedy":"b"}"#,
             ),
             (
-                ProblemKind::Store,
-                r#"{"kind":"store","what":"a","remedy":"b"}"#,
+                ProblemKind::SlowReaders,
+                r#"{"kind":"slow_readers","what":"a","remedy":"b"}"#,
             ),
         ] {
             assert_eq!(serde_json::from_str::<Problem>(json).unwrap().kind, kind);

@@ -4,26 +4,31 @@
 //! manual from its entry here. The alert `MeshProblem` covers each series that it does not exclude.
 
 use mesh_proto::labels;
+use utoipa::ToSchema;
 
-/// Declares [`KnownKind`]. The doc comment of an entry is its meaning in the manual.
+/// Declares [`ProblemKind`]. The doc comment of an entry is its meaning in the manual.
 macro_rules! kinds {
     ($($(#[doc = $meaning:literal])+ $variant:ident = $name:literal, $reporter:ident;)+) => {
         labels! {
-            /// A kind of problem of this version. The released [`ProblemKind`](super::ProblemKind) has only the oldest ones.
-            #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-            pub enum KnownKind {
+            /// A kind of problem. Later versions add kinds.
+            #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, ToSchema)]
+            #[schema(rename_all = "snake_case")]
+            #[non_exhaustive]
+            pub enum ProblemKind {
                 $($(#[doc = $meaning])+ $variant = $name,)+
             }
-            const ALL;
+            pub(super) const ALL;
         }
 
-        impl KnownKind {
+        impl ProblemKind {
+            #[doc(hidden)]
             pub const fn reporter(self) -> ProblemReporter {
                 match self {
                     $(Self::$variant => ProblemReporter::$reporter,)+
                 }
             }
 
+            #[doc(hidden)]
             pub const fn meaning(self) -> &'static str {
                 match self {
                     $(Self::$variant => concat!($($meaning),+),)+
@@ -143,7 +148,7 @@ kinds! {
     Other = "other", Mesh;
 }
 
-impl KnownKind {
+impl ProblemKind {
     /// Returns the kinds that have a series of `mesh_problems`.
     pub fn with_series() -> impl Iterator<Item = Self> {
         let all = Self::ALL.into_iter();

@@ -4,7 +4,7 @@ use mesh_proto::name::ServiceName;
 use mesh_proto::site::NameMatch;
 
 use super::{Site, SiteIngresses};
-use crate::{AliasRule, AuthSpec};
+use crate::{AliasRule, IngressAuth};
 
 impl Site {
     /// Returns whether the host of `found` may select a service by its alias. Only agents know aliases, so this errs on the
@@ -33,7 +33,7 @@ impl Site {
             return false;
         };
         let is_stricter = |other: &Self| {
-            (other.auth != self.auth && other.auth != Some(AuthSpec::Open))
+            (other.auth != self.auth && other.auth != Some(IngressAuth::Open))
                 || (other.has_networks()
                     && (other.allow_from != self.allow_from || other.deny_from != self.deny_from))
                 || (other.ingresses != self.ingresses

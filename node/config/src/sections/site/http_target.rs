@@ -3,7 +3,7 @@
 use mesh_proto::Target;
 use mesh_proto::site::NameMatch;
 
-use super::{Backend, IngressSpec, Site, SiteScheme, SiteSection, Templated};
+use super::{Backend, IngressConfig, Site, SiteScheme, SiteSection, Templated};
 use crate::IngressProtocol;
 use crate::checker::Checker;
 use crate::key::full_key;
@@ -32,7 +32,7 @@ impl Site {
         &self,
         check: &mut Checker<'_>,
         table: &str,
-        ingresses: &[IngressSpec],
+        ingresses: &[IngressConfig],
     ) {
         if self.http_target.is_some() && !ingresses.iter().any(|it| it.serves_http_target(self)) {
             check.warn(
@@ -43,7 +43,7 @@ impl Site {
     }
 }
 
-impl IngressSpec {
+impl IngressConfig {
     /// Whether clients reach the `http_target` of `site` through this ingress, which may redirect all other names.
     pub fn serves_http_target(&self, site: &Site) -> bool {
         site.http_target.is_some()

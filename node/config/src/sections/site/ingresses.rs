@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use super::{IngressSpec, Site};
+use super::{IngressConfig, Site};
 use crate::api::workload::names::is_localhost;
 use crate::checker::Checker;
 use crate::key::full_key;
@@ -55,7 +55,7 @@ impl SiteIngresses {
     }
 }
 
-impl IngressSpec {
+impl IngressConfig {
     /// Whether clients reach `site` through this ingress.
     pub fn serves(&self, site: &Site) -> bool {
         self.serves_sites() && site.ingresses.includes(self.listen)

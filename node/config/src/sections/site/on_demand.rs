@@ -2,11 +2,13 @@
 
 use mesh_proto::Target;
 
-use super::{AgentSelector, IngressSpec, KnownClusters, Site, SiteScheme, SiteSection, Templated};
+use super::{
+    AgentSelector, IngressConfig, KnownClusters, Site, SiteScheme, SiteSection, Templated,
+};
 use crate::checker::Checker;
 use crate::key::full_key;
 
-impl IngressSpec {
+impl IngressConfig {
     /// Whether this ingress needs ACME for the single names of `site`.
     pub fn orders_on_demand(&self, site: &Site) -> bool {
         site.acme_on_demand

@@ -9,7 +9,7 @@ use mesh_proto::HostName;
 use mesh_proto::site::SiteTable;
 use serde_json::Value;
 
-use super::{IngressSpec, Site, SiteDestination, SiteSection};
+use super::{IngressConfig, Site, SiteDestination, SiteSection};
 use crate::checker::Checker;
 use crate::declare::Section as _;
 use crate::key::full_key;
@@ -141,7 +141,7 @@ impl Site {
         check: &mut Checker<'_>,
         table: &str,
         sites: &SiteTable<Self>,
-        ingresses: &[&IngressSpec],
+        ingresses: &[&IngressConfig],
     ) {
         let (mut site, mut path) = (self, self.path.clone());
         let mut labels = vec![self.label.as_str()];

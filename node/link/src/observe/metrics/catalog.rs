@@ -1,6 +1,6 @@
 //! The declarations of the metrics of both roles. Their names, help texts and labels are released.
 
-use mesh_config::api::admin_api::KnownKind;
+use mesh_config::api::admin_api::ProblemKind;
 use mesh_proto::transport_selection::PacketTransport;
 use mesh_quic::metric::{Declaration, Label, Table};
 use mesh_quic::metrics;
@@ -31,7 +31,7 @@ metrics! {
         "mesh_problems",
         "Problems that this node reports now, by kind: `mesh status` names them.",
     )
-    .labels(&[Label::closed("kind", || KnownKind::with_series().map(KnownKind::as_str).collect())]);
+    .labels(&[Label::closed("kind", || ProblemKind::with_series().map(ProblemKind::as_str).collect())]);
 
     /// Log lines dropped because standard error was not read in time, or the log file could not be written.
     LOG_LINES_DROPPED: IntCounter = Declaration::new(

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use certs::format_utc;
-use mesh_config::api::admin_api::{KnownKind, Problem};
+use mesh_config::api::admin_api::{Problem, ProblemKind};
 use mesh_config::api::expiry::Lifetime;
 
 use super::OrderManager;
@@ -72,7 +72,7 @@ impl OrderManager {
         let limits = self.context.acme.quotas.now().problems(wildcards);
         problems.extend(limits.into_iter().take(PROBLEMS_MAX));
         problems.extend(self.files.error.iter().map(|error| Problem::new(
-            KnownKind::StateDir,
+            ProblemKind::StateDir,
             format!("the state of ACME cannot be stored: {error}"),
             "make the directory writable before the next restart; the proxy retries every minute".into(),
         )));
@@ -90,7 +90,7 @@ impl OrderManager {
             "correct the cause that the error names, or check the authority's status"
         };
         Problem::new(
-            KnownKind::Certificates,
+            ProblemKind::Certificates,
             format!("the ACME order for {name} failed: {}", wait.error),
             format!(
                 "{check}; the next order is at {}, or when you run `mesh certs retry {name}`",

@@ -5,7 +5,7 @@
 //! proxy knows its sites and the ingresses (listeners) that serve them, so it sends the URLs to the agent in each
 //! `Members` frame (`members.rs`).
 
-use mesh_config::{IngressSpec, Site, SiteScheme};
+use mesh_config::{IngressConfig, Site, SiteScheme};
 use mesh_proto::name::NodeName;
 use mesh_proto::wire::members::CertificateWait;
 
@@ -66,7 +66,12 @@ impl AgentServer {
 /// login states.
 ///
 /// Returns `None` if the site has a login and the ingress has no TLS, or if the system chooses the port.
-fn url(ingress: &IngressSpec, site: &Site, host: &str, login_port: Option<u16>) -> Option<String> {
+fn url(
+    ingress: &IngressConfig,
+    site: &Site,
+    host: &str,
+    login_port: Option<u16>,
+) -> Option<String> {
     // The address of a load balancer in front is unknown, so the default port is assumed, and HTTPS if the load
     // balancer is an HTTP proxy.
     let has_http_proxy = !ingress.trusted_proxies().is_empty();

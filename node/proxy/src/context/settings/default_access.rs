@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use mesh_config::api::admin_api::{KnownKind, Problem};
+use mesh_config::api::admin_api::{Problem, ProblemKind};
 use mesh_proto::grant::Policy;
 
 const WHAT: &str = "the last grant of \"dial\" for an ingress was removed, or proxy.dial_needs_grant was, \
@@ -24,12 +24,12 @@ impl DefaultAccess {
         self.0.store(after.has_default_dial(), Ordering::Relaxed);
         if after.has_default_dial() {
             tracing::warn!(target: "node::app", "{WHAT}; {REMEDY}");
-            tracing::info!(target: "audit", who = "reload", action = KnownKind::DefaultAccess.as_str(), kind = "ingress", "{WHAT}");
+            tracing::info!(target: "audit", who = "reload", action = ProblemKind::DefaultAccess.as_str(), kind = "ingress", "{WHAT}");
         }
     }
 
     pub(crate) fn problem(&self) -> Option<Problem> {
         let has_returned = self.0.load(Ordering::Relaxed);
-        has_returned.then(|| Problem::new(KnownKind::DefaultAccess, WHAT.into(), REMEDY.into()))
+        has_returned.then(|| Problem::new(ProblemKind::DefaultAccess, WHAT.into(), REMEDY.into()))
     }
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use http::uri::PathAndQuery;
 use http::{HeaderValue, Method, Request, Version};
 use mesh_config::{
-    AgentSelector, AuthSpec, Backend, ClientNetworks, HeaderEdits, IngressProtocol, Site,
+    AgentSelector, Backend, ClientNetworks, HeaderEdits, IngressAuth, IngressProtocol, Site,
     TargetIdentity,
 };
 use mesh_io::http::body::ReceivedBody;
@@ -245,21 +245,21 @@ impl Lookup<'_> {
         let login = settings.config.auth.login();
         let mut admission = self.admission(&settings.config.auth);
         let actor = match &settings.config.auth {
-            AuthSpec::Tokens(tokens) => {
+            IngressAuth::Tokens(tokens) => {
                 let token = auth::by_token(tokens, request.headers_mut())
                     .map_err(ErrorResponse::unauthorized)?;
                 admission.token = Some(token.digest);
                 token.principal.into()
             }
-            AuthSpec::Open | AuthSpec::Login(_) => server.ingress.actor(None),
-            AuthSpec::Users => self.by_user()?,
-            AuthSpec::Sso(_) => {
+            IngressAuth::Open | IngressAuth::Login(_) => server.ingress.actor(None),
+            IngressAuth::Users => self.by_user()?,
+            IngressAuth::Sso(_) => {
                 return Err(ErrorResponse::new(
                     Reason::NotAllowed,
                     "only sites have auth.sso",
                 ));
             }
-            AuthSpec::ClientCa(required) => {
+            IngressAuth::ClientCa(required) => {
                 self.by_certificate(required, "a client certificate")?
             }
         };
@@ -276,7 +276,7 @@ impl Lookup<'_> {
             login: login
                 .map(|login| LoginQuery::new(login, request, &client, client.host()))
                 .transpose()?,
-            is_anonymous: settings.config.auth == AuthSpec::Open,
+            is_anonymous: settings.config.auth == IngressAuth::Open,
             needs_address: self.needs_address,
             visitor: None,
             login_step: None,
@@ -310,7 +310,7 @@ impl Lookup<'_> {
         Ok(route)
     }
 
-    fn admission(&self, auth: &AuthSpec) -> RequestAdmission {
+    fn admission(&self, auth: &IngressAuth) -> RequestAdmission {
         let tls = &self.connection.tls;
         RequestAdmission {
             tls: tls.certificate().map(|_| tls.clone()),
@@ -320,7 +320,7 @@ impl Lookup<'_> {
         }
     }
 
-    fn auth<'a>(&'a self, site: &'a Site) -> &'a AuthSpec {
+    fn auth<'a>(&'a self, site: &'a Site) -> &'a IngressAuth {
         site.auth_at(&self.settings.config)
     }
 }

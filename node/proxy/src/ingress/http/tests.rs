@@ -16,7 +16,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use certs::{Authority, Credentials, Kind, Request, Validity};
-use mesh_agent::Agent;
+use mesh_agent::{Agent, AgentParts};
 use mesh_config::{AgentConfig, IngressConfig, IngressKind, ProxyConfig};
 use mesh_link::hooks::{DialInfo, Hooks};
 use mesh_proto::allow::AllowList;
@@ -91,8 +91,8 @@ impl Mesh {
             authorizer: Some(Arc::new(authorizer)),
             ..Hooks::default()
         };
-        let proxy = Proxy::start_with(
-            config,
+        let proxy = Proxy::from_settings(
+            config.into(),
             ProxyParts {
                 hooks,
                 ..ProxyParts::new()
@@ -109,7 +109,7 @@ impl Mesh {
             "127.0.0.1:*".parse().unwrap(),
             "localhost:*".parse().unwrap(),
         ]);
-        let agent = Agent::start(config).await.unwrap();
+        let agent = Agent::from_settings(config.into(), AgentParts::new()).unwrap();
         for _ in 0..500 {
             if !proxy.agent_connections().is_empty() {
                 break;

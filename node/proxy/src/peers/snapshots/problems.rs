@@ -9,7 +9,7 @@
 //!
 //! [`crate::peers::snapshots`] has the state. The files in `report/` call the methods here.
 
-use mesh_config::api::admin_api::{KnownKind, Problem, SharedConfig};
+use mesh_config::api::admin_api::{Problem, ProblemKind, SharedConfig};
 use mesh_config::snapshot::SavedSnapshot;
 use mesh_link::observe::problems::listed;
 use mesh_proto::name::NodeName;
@@ -101,7 +101,7 @@ impl Snapshots {
         });
         let findings = role_findings.into_iter().flatten().chain(unsaved);
         findings
-            .map(|(what, remedy)| Problem::new(KnownKind::SharedConfig, what, remedy))
+            .map(|(what, remedy)| Problem::new(ProblemKind::SharedConfig, what, remedy))
             .collect()
     }
 
@@ -125,7 +125,7 @@ impl Snapshots {
         let lost: Vec<_> = state.saved.followers.iter().filter(is_lost).collect();
         let lost = listed(&lost)?;
         Some(Problem::new(
-            KnownKind::SharedConfig,
+            ProblemKind::SharedConfig,
             format!("followers are not connected, so removed access may still work there: {lost}"),
             "start them, or repair their connection to this proxy; if you have retired one, forget it, as in `mesh peers forget proxy-2`".into(),
         ))

@@ -3,20 +3,20 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use mesh_config::api::admin_api::{KnownKind, MeshProblem, Problem, SiteMistake};
+use mesh_config::api::admin_api::{MeshProblem, Problem, ProblemKind, SiteMistake};
 use mesh_link::observe::problems::listed;
 use serde::{Deserialize, Serialize};
 
 use crate::health::sites::{SiteHealth, StandbyFault};
 
 /// The kinds of the problems of [`SiteFaults`].
-pub(in crate::report) const KINDS: [KnownKind; 6] = [
-    KnownKind::SitesUnavailable,
-    KnownKind::SitesFailing,
-    KnownKind::PortsUnavailable,
-    KnownKind::PortsFailing,
-    KnownKind::StandbyInUse,
-    KnownKind::StandbyMissing,
+pub(in crate::report) const KINDS: [ProblemKind; 6] = [
+    ProblemKind::SitesUnavailable,
+    ProblemKind::SitesFailing,
+    ProblemKind::PortsUnavailable,
+    ProblemKind::PortsFailing,
+    ProblemKind::StandbyInUse,
+    ProblemKind::StandbyMissing,
 ];
 
 /// The most problems for one fault. With more sets of proxies than that, one problem names all their proxies.
@@ -174,8 +174,8 @@ struct Wording {
     /// The arguments of `mesh explain`.
     explain: &'static str,
     logged: &'static str,
-    unavailable: KnownKind,
-    failing: KnownKind,
+    unavailable: ProblemKind,
+    failing: ProblemKind,
 }
 
 const OF_SITES: Wording = Wording {
@@ -183,8 +183,8 @@ const OF_SITES: Wording = Wording {
     uses: "requests",
     explain: "URL",
     logged: "the status and reason of each request",
-    unavailable: KnownKind::SitesUnavailable,
-    failing: KnownKind::SitesFailing,
+    unavailable: ProblemKind::SitesUnavailable,
+    failing: ProblemKind::SitesFailing,
 };
 
 const OF_PORTS: Wording = Wording {
@@ -192,8 +192,8 @@ const OF_PORTS: Wording = Wording {
     uses: "connections",
     explain: "AGENT TARGET",
     logged: "the result of each dial",
-    unavailable: KnownKind::PortsUnavailable,
-    failing: KnownKind::PortsFailing,
+    unavailable: ProblemKind::PortsUnavailable,
+    failing: ProblemKind::PortsFailing,
 };
 
 impl SiteFaults {
@@ -221,13 +221,13 @@ impl SiteFaults {
                 format!("run `mesh explain {explain}`; if it reaches the target, read the target's log; the access log has {logged}"),
             ),
             Fault::StandbyInUse => (
-                KnownKind::StandbyInUse,
+                ProblemKind::StandbyInUse,
                 format!("a {noun} uses its standby, because no main agent is healthy"),
                 format!("{count} {noun}s use their standby, because no main agent is healthy"),
                 format!("repair the main agents or their target, and the {uses} return; `mesh explain AGENT TARGET` shows which step fails"),
             ),
             Fault::StandbyMissing => (
-                KnownKind::StandbyMissing,
+                ProblemKind::StandbyMissing,
                 format!("the standby of a {noun} is missing or unhealthy"),
                 format!("the standby of {count} {noun}s is missing or unhealthy"),
                 "check that the standby agents run, offer the service and pass its health check; `mesh sites` names them".into(),

@@ -8,7 +8,7 @@ use mesh_config::api::admin_api::{
     AccessLevel, SiteAccess, SiteEntry, SiteList, SiteState, SiteTls, SiteTlsState, SitesQuery,
 };
 use mesh_config::{
-    IngressProtocol, IngressSpec, KnownClusters, ListenRange, PortSpec, Preference, ProxySpec,
+    IngressConfig, IngressProtocol, KnownClusters, ListenRange, PortSpec, Preference, ProxySpec,
     Site, SiteScheme,
 };
 use mesh_proto::grant::Policy;
@@ -24,7 +24,7 @@ const ENTRIES_PER_TURN: usize = 32;
 
 /// An ingress, with what all its sites share.
 pub(in crate::report) struct NamedIngress<'a> {
-    pub(in crate::report) spec: &'a IngressSpec,
+    pub(in crate::report) spec: &'a IngressConfig,
     pub(in crate::report) name: ListenRange,
     pub(in crate::report) anonymous: Principal,
     pub(super) expiries: HashMap<&'a str, i64>,

@@ -4,12 +4,12 @@ use std::collections::HashMap;
 use std::net::IpAddr;
 
 use mesh_config::api::admin_api::{Expiry, SiteTls, SiteTlsState};
-use mesh_config::{IngressSpec, Site, SiteScheme};
+use mesh_config::{IngressConfig, Site, SiteScheme};
 
 use super::list::{Catalog, NamedIngress};
 
 /// Returns the expiry of the first certificate from a file for each DNS name, in Unix seconds.
-pub(super) fn expiries_by_name(spec: &IngressSpec) -> HashMap<&str, i64> {
+pub(super) fn expiries_by_name(spec: &IngressConfig) -> HashMap<&str, i64> {
     let mut expiries = HashMap::new();
     for certificate in &spec.certificates {
         for name in certificate.names() {
@@ -57,7 +57,7 @@ impl Catalog<'_> {
         Some(worst.unwrap_or_else(|| without_expiry(SiteTlsState::Missing)))
     }
 
-    pub(super) fn port_tls(&self, spec: &IngressSpec) -> Option<SiteTls> {
+    pub(super) fn port_tls(&self, spec: &IngressConfig) -> Option<SiteTls> {
         let ends = spec.certificates.iter().map(|it| it.tls.not_after);
         let of_file = ends.min().map(|end| self.of_file(end));
         of_file.or_else(|| spec.has_tls().then(|| without_expiry(SiteTlsState::Valid)))

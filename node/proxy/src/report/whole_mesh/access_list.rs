@@ -5,7 +5,7 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
 use mesh_config::api::admin_api::{
     AccessList, AccessListQuery, AccessNote, AccessPath, AccessRow, AccessRule, Coverage,
-    KnownKind, MissingProxy,
+    MissingProxy, ProblemKind,
 };
 use mesh_proto::actor::Actor;
 use mesh_proto::name::NodeName;
@@ -44,7 +44,7 @@ impl ProxyReporter {
             .await;
         // Equal rows can hide a difference, such as two passwords with one name.
         for problem in self.problems() {
-            if problem.is(KnownKind::AccessDiffers) || problem.is(KnownKind::DenyListsDiffer) {
+            if problem.is(ProblemKind::AccessDiffers) || problem.is(ProblemKind::DenyListsDiffer) {
                 merged.notes.insert(AccessNote {
                     kind: problem.kind_name().to_owned(),
                     text: problem.what,

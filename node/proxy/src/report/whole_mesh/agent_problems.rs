@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use mesh_config::api::admin_api::{KnownKind, MeshProblem, Problem};
+use mesh_config::api::admin_api::{MeshProblem, Problem, ProblemKind};
 use mesh_config::api::agent_problems::{description, remedy};
 use mesh_link::observe::problems::listed;
 use mesh_proto::name::NodeName;
@@ -63,7 +63,7 @@ pub(super) fn merge(parts: &[(&str, &AgentsByProblem)]) -> Vec<MeshProblem> {
         };
         let names = listed(&Vec::from_iter(agents))?;
         let what = format!("{subject} {}: {names}", description(kind));
-        let problem = Problem::new(KnownKind::AgentProblems, what, remedy(kind).into());
+        let problem = Problem::new(ProblemKind::AgentProblems, what, remedy(kind).into());
         Some(MeshProblem { problem, proxies })
     };
     AgentProblem::ALL.into_iter().filter_map(problem).collect()

@@ -75,7 +75,9 @@ struct Labels<'a> {
 impl ProxyReporter {
     /// Whether `metrics.discovery` is set.
     pub fn serves_discovery(&self) -> bool {
-        self.settings.config().keys.metrics.discovery
+        let config = self.settings.config();
+        let metrics = config.common.metrics.as_ref();
+        metrics.is_some_and(|metrics| metrics.discovery)
     }
 
     /// Returns the JSON of `/discovery`, with one target for each agent.

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use mesh_config::api::admin_api::{KnownKind, MeshProblem, Problem};
+use mesh_config::api::admin_api::{MeshProblem, Problem, ProblemKind};
 use mesh_link::observe::problems::listed;
 
 use crate::context::lifecycle::Phase;
@@ -47,7 +47,7 @@ impl ProxyReporter {
         let remedy = "check that they run, and read their logs; `mesh agents` shows when and why they were lost; \
             remove a retired one with `mesh agents forget`";
         Some(MeshProblem {
-            problem: Problem::new(KnownKind::AgentsLost, what, remedy.into()),
+            problem: Problem::new(ProblemKind::AgentsLost, what, remedy.into()),
             proxies: vec![self.settings.name.to_string()],
         })
     }

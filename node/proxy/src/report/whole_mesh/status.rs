@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use mesh_config::api::admin_api::{
-    KnownKind, MeshProblem, MeshStatus, Problem, ProxySummary, Status,
+    MeshProblem, MeshStatus, Problem, ProblemKind, ProxySummary, Status,
 };
 use serde::{Deserialize, Serialize};
 
@@ -59,7 +59,7 @@ impl ProxyReporter {
         let mut problems = Vec::from_iter(status.problems.iter().take(PROBLEMS_MAX).cloned());
         if let more @ 1.. = status.problems.len() - problems.len() {
             problems.push(Problem::new(
-                KnownKind::Other,
+                ProblemKind::Other,
                 format!("{more} more problems are not listed"),
                 "run `mesh status --scope node` at that proxy".into(),
             ));
@@ -112,7 +112,7 @@ pub(super) fn merge_problems(parts: &[(&str, &StatusPart)]) -> Vec<MeshProblem> 
             }
             // A text with counts holds only for its own proxy.
             let has_counts =
-                problem.is(KnownKind::SitesFailing) || problem.is(KnownKind::PortsFailing);
+                problem.is(ProblemKind::SitesFailing) || problem.is(ProblemKind::PortsFailing);
             let owner = has_counts.then_some(*proxy);
             let key = (kind, &problem.what, &problem.remedy, owner);
             let position = *positions.entry(key).or_insert(merged.len());

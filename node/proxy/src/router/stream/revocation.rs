@@ -22,7 +22,7 @@
 
 use std::net::SocketAddr;
 
-use mesh_config::{AgentSelector, AliasRule, Backend, IngressSpec, ListenRange};
+use mesh_config::{AgentSelector, AliasRule, Backend, IngressConfig, ListenRange};
 use mesh_link::flow::FlowAddresses;
 use mesh_link::revocation;
 use mesh_proto::actor::Actor;
@@ -204,7 +204,7 @@ impl Router {
             return Vec::new();
         };
         let config = self.settings.config();
-        let ranges = config.ingresses.iter().map(IngressSpec::range);
+        let ranges = config.ingresses.iter().map(IngressConfig::range);
         if ranges.clone().any(|range| range == former) {
             return Vec::new();
         }

@@ -6,7 +6,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use futures_util::{Stream, StreamExt as _, stream};
+use futures_util::{Stream, StreamExt as _};
 use quinn::ConnectionError;
 
 use super::{Connection, ConnectionInner};
@@ -37,24 +37,12 @@ impl Connecting {
         Ok(self.0)
     }
 
-    /// Like [`Self::established`], and sends a *probe*, a packet that the peer must acknowledge, when `trigger`
-    /// completes.
+    /// Like [`Self::established`], and sends a *probe*, a packet that the peer must acknowledge, each time that
+    /// `triggers` yields an item.
     ///
     /// QUIC repeats lost packets of the handshake at intervals that double. The acknowledgement of a probe makes it
-    /// repeat them at once. So `trigger` should complete when the caller has a reason to try again early, for example
+    /// repeat them at once. So it should yield one when the caller has a reason to try again early, for example
     /// because the peer has just answered over TCP.
-    ///
-    /// # Errors
-    /// As [`Self::established`].
-    pub async fn established_with_probe(
-        self,
-        trigger: impl Future<Output = ()>,
-    ) -> Result<Connection, ConnectionError> {
-        self.established_with_probes(stream::once(trigger)).await
-    }
-
-    /// Like [`Self::established_with_probe`], but sends a probe each time that `triggers` yields an item, until the
-    /// handshake has succeeded or failed.
     ///
     /// # Errors
     /// As [`Self::established`].

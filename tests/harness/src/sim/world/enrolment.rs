@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use certs::Credentials;
 use node::app;
-use node::config::{AgentConfig, NodeConfig};
+use node::config::AgentConfig;
 use node::hooks::Hooks;
 use tokio::task::JoinSet;
 
@@ -34,14 +34,7 @@ impl World {
             self.agents += 1;
             let name = format!("a-{}", self.agents);
             let host = self.net.add_host(&name);
-            let node_config = NodeConfig::Agent(Box::new(config.clone()));
-            let node = self.add(
-                name,
-                host,
-                node_config,
-                config.clone().into(),
-                Hooks::default(),
-            );
+            let node = self.add(name, host, config.clone().into(), Hooks::default());
             let (parts, settings) = (self.next_parts(node), config.clone().into());
             enrolments.spawn(async move { (node, app::enrol(settings, &parts).await) });
         }

@@ -1,7 +1,7 @@
 //! The settings of a node that a scenario can change before the node starts.
 
 use mesh_proto::allow::AllowList;
-use node::config::{AgentConfig, ProxyConfig, Settings};
+use node::config::{AgentConfig, NodeConfig, ProxyConfig, Settings};
 use node::hooks::Hooks;
 
 use crate::Result;
@@ -31,7 +31,49 @@ pub struct AgentPlan {
     pub behind: Option<NatId>,
 }
 
+impl ProxyPlan {
+    /// Takes the settings of a proxy's file. The proxy keeps its identity, its place in the fleet, and its grants.
+    ///
+    /// # Panics
+    /// If the file is an agent's.
+    pub fn load(&mut self, file: &Settings) {
+        let NodeConfig::Proxy(mut config) = file.0.base.clone() else {
+            unreachable!("a proxy needs the file of a proxy");
+        };
+        keep_place(&self.config, &mut config);
+        self.config = *config;
+        self.settings = file.clone();
+    }
+}
+
+/// Copies the values that the world assigns to a proxy.
+pub(super) fn keep_place(own: &ProxyConfig, loaded: &mut ProxyConfig) {
+    loaded.common = own.common.clone();
+    loaded.group = own.group.clone();
+    loaded.generation = own.generation;
+    loaded.peers = own.peers.clone();
+    loaded.state_dir = own.state_dir.clone();
+    loaded.grants = own.grants.clone();
+}
+
 impl AgentPlan {
+    /// Takes the settings of an agent's file. The agent keeps its identity, its connections, and its targets.
+    ///
+    /// # Panics
+    /// If the file is a proxy's.
+    pub fn load(&mut self, file: &Settings) {
+        let NodeConfig::Agent(mut config) = file.0.base.clone() else {
+            unreachable!("an agent needs the file of an agent");
+        };
+        config.common = self.config.common.clone();
+        config.proxies = self.config.proxies.clone();
+        config.connection_count = self.config.connection_count;
+        config.allow = self.config.allow.clone();
+        config.services = self.config.services.clone();
+        self.config = *config;
+        self.settings = file.clone();
+    }
+
     /// Adds rules to the agent's allow list.
     ///
     /// # Errors

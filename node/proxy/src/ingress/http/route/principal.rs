@@ -1,7 +1,7 @@
 //! Finds the principal of a request, from its token or the certificate of its client.
 
 use http::{HeaderValue, Request};
-use mesh_config::{AuthSpec, Authorities, TokenTable};
+use mesh_config::{Authorities, IngressAuth, TokenTable};
 use mesh_io::http::body::ReceivedBody;
 use mesh_proto::actor::Actor;
 use mesh_proto::refusal::Reason;
@@ -17,23 +17,30 @@ impl Lookup<'_> {
     pub(super) fn authenticate(
         &self,
         request: &mut Request<ReceivedBody>,
-        auth: &AuthSpec,
+        auth: &IngressAuth,
         name: &str,
         admission: &mut RequestAdmission,
     ) -> Result<(Actor, Option<HeaderValue>), ErrorResponse> {
         let (ingress, tls) = (self.ingress, &self.connection.tls);
         match (auth, &tls.client_ca) {
             // The login service is queried later, with `Route::login`.
-            (AuthSpec::Open | AuthSpec::Login(_), None) => Ok((ingress.actor(None), None)),
-            (AuthSpec::Tokens(tokens), None) => self.by_token(request, tokens, name, admission),
-            (AuthSpec::Sso(sso), None) => self.by_ticket(request, sso, name, admission),
-            (AuthSpec::ClientCa(required), _) => Ok((self.by_certificate(required, name)?, None)),
-            (AuthSpec::Users, None) if tls.certificate().is_some() => Ok((self.by_user()?, None)),
+            (IngressAuth::Open | IngressAuth::Login(_), None) => Ok((ingress.actor(None), None)),
+            (IngressAuth::Tokens(tokens), None) => self.by_token(request, tokens, name, admission),
+            (IngressAuth::Sso(sso), None) => self.by_ticket(request, sso, name, admission),
+            (IngressAuth::ClientCa(required), _) => {
+                Ok((self.by_certificate(required, name)?, None))
+            }
+            (IngressAuth::Users, None) if tls.certificate().is_some() => {
+                Ok((self.by_user()?, None))
+            }
             (
-                AuthSpec::Open | AuthSpec::Tokens(_) | AuthSpec::Login(_) | AuthSpec::Sso(_),
+                IngressAuth::Open
+                | IngressAuth::Tokens(_)
+                | IngressAuth::Login(_)
+                | IngressAuth::Sso(_),
                 Some(_),
             )
-            | (AuthSpec::Users, _) => {
+            | (IngressAuth::Users, _) => {
                 self.connection.closing.cancel();
                 Err(ErrorResponse::misdirected(name))
             }

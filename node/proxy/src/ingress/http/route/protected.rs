@@ -1,7 +1,7 @@
 //! Keeps a request to one site from reaching the paths of another site of its name, which has other access rules.
 
 use http::Request;
-use mesh_config::{AuthSpec, Site};
+use mesh_config::{IngressAuth, Site};
 use mesh_io::http::body::ReceivedBody;
 use mesh_proto::site::NameMatch;
 
@@ -143,7 +143,7 @@ impl Lookup<'_> {
     fn is_protected(&self, other: &Site, own: &Site) -> bool {
         let has_other_auth = self.auth(other) != self.auth(own)
             || (self.is_preflight && own.open_preflight && !other.open_preflight);
-        (*self.auth(other) != AuthSpec::Open && has_other_auth) || !self.admits_client(other)
+        (*self.auth(other) != IngressAuth::Open && has_other_auth) || !self.admits_client(other)
     }
 
     /// Whether the site is served at this ingress, and to the client's address.

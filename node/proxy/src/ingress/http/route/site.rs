@@ -5,7 +5,7 @@ use std::sync::Arc;
 use http::header::LOCATION;
 use http::uri::Authority;
 use http::{HeaderMap, HeaderValue, Request};
-use mesh_config::{AuthSpec, Site, SiteScheme};
+use mesh_config::{IngressAuth, Site, SiteScheme};
 use mesh_io::http::body::ReceivedBody;
 use mesh_io::http::{request_target, web};
 use mesh_proto::principal::Principal;
@@ -109,11 +109,11 @@ impl Lookup<'_> {
             path.ok_or_else(|| ErrorResponse::bad_request("the path cannot be forwarded"))?;
         let needs_credentials = matches!(
             self.auth(site),
-            AuthSpec::Tokens(_) | AuthSpec::Login(_) | AuthSpec::Sso(_)
+            IngressAuth::Tokens(_) | IngressAuth::Login(_) | IngressAuth::Sso(_)
         );
         let is_open_preflight = site.open_preflight && needs_credentials && self.is_preflight;
         let auth = if is_open_preflight {
-            &AuthSpec::Open
+            &IngressAuth::Open
         } else {
             self.auth(site)
         };
@@ -149,7 +149,7 @@ impl Lookup<'_> {
             )
         });
         let route = Route {
-            is_anonymous: *auth == AuthSpec::Open && !admission.reaches_below,
+            is_anonymous: *auth == IngressAuth::Open && !admission.reaches_below,
             needs_address: self.needs_address
                 || needs_address(&site.allow_from, &self.client, self.settings),
             login: query.transpose()?,
@@ -157,7 +157,7 @@ impl Lookup<'_> {
             login_step,
             is_open_preflight,
             cookie,
-            identity_fields: IdentityFields::new(login, auths().filter_map(AuthSpec::login))
+            identity_fields: IdentityFields::new(login, auths().filter_map(IngressAuth::login))
                 .with_sso(auths().any(|auth| auth.sso().is_some()))
                 .with_edits(site.request_headers.as_deref()),
             client: self.client.clone(),

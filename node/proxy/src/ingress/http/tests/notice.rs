@@ -181,7 +181,7 @@ async fn a_removed_ingress_ends_its_open_requests() {
     stream.write_all(request.as_bytes()).await.unwrap();
     let _unanswered = arrivals.recv().await.unwrap();
     let mut config = mesh_config::ProxySpec::clone(&mesh.proxy.settings().config());
-    config.ingresses.clear();
+    config.base.ingresses.clear();
     mesh.proxy.reload_handle().apply(config).unwrap();
     idle.ends().await;
     let error = stream.read(&mut [0]).await.unwrap_err();
@@ -221,7 +221,7 @@ async fn a_removed_ingress_refuses_requests_of_a_client_that_ignores_goaway() {
     stream.write_all(&request(1)).await.unwrap();
     next_of(&mut stream, &[HEADERS]).await;
     let mut config = mesh_config::ProxySpec::clone(&mesh.proxy.settings().config());
-    config.ingresses.clear();
+    config.base.ingresses.clear();
     mesh.proxy.reload_handle().apply(config).unwrap();
     next_of(&mut stream, &[GOAWAY]).await;
     stream.write_all(&request(3)).await.unwrap();

@@ -43,7 +43,7 @@ fn issue_for(
 
 fn serve_tls(authority: &Authority, ingress: &mut IngressConfig) {
     let (chain, key) = issue(authority, Kind::Proxy, "front");
-    ingress.tls = Some(IngressTls {
+    ingress.set_tls(IngressTls {
         chain,
         key: Arc::new(key),
         not_after: i64::MAX,
@@ -145,7 +145,7 @@ async fn users_of_the_cluster_are_identified_by_certificate() {
     let other = ca(&stranger);
     let mesh = Mesh::start_with(|authority, ingress| {
         serve_tls(authority, ingress);
-        ingress.auth = IngressAuth::ClientCa(vec![ca(authority), other]);
+        ingress.auth = IngressAuth::ClientCa(vec![ca(authority), other].into());
     })
     .await;
     let target = Target::mirror("\r\n\r\n").await;
@@ -238,9 +238,7 @@ async fn secure_target(authority: &Authority) -> Target {
 #[tokio::test]
 async fn https_targets_are_verified() {
     let mesh = Mesh::start_with(|authority, ingress| {
-        ingress.kind = IngressKind::Http {
-            upstream_ca: Some(vec![ca(authority)]),
-        };
+        ingress.kind_keys.upstream_ca = Some(vec![ca(authority)].into());
     })
     .await;
     let target = secure_target(&mesh.authority).await;
@@ -288,7 +286,7 @@ async fn https_targets_are_verified() {
 async fn requests_after_the_expiry_of_a_client_certificate_are_rejected() {
     let mesh = Mesh::start_with(|authority, ingress| {
         serve_tls(authority, ingress);
-        ingress.auth = IngressAuth::ClientCa(vec![ca(authority)]);
+        ingress.auth = IngressAuth::ClientCa(vec![ca(authority)].into());
     })
     .await;
     let target = Target::mirror("\r\n\r\n").await;
@@ -321,7 +319,7 @@ async fn requests_after_the_expiry_of_a_client_certificate_are_rejected() {
 async fn an_ingress_without_authorities_rejects_every_client() {
     let mesh = Mesh::start_with(|authority, ingress| {
         serve_tls(authority, ingress);
-        ingress.auth = IngressAuth::ClientCa(Vec::new());
+        ingress.auth = IngressAuth::ClientCa(Vec::new().into());
     })
     .await;
     for authority in [Some(&mesh.authority), None] {
