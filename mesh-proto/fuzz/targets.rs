@@ -28,7 +28,7 @@ use mesh_proto::tunnel::{DialAddress, Tunnel};
 use mesh_proto::wire::acme::{AcmeReport, PeerOpening};
 use mesh_proto::wire::{
     AgentFrame, Answer, FRAME_HEADER_BYTES, Frame, FrameHeader, GOSSIP_BYTES_MAX, Gossip, Open,
-    Opening, Packet, PacketReader, PeerFrame, Profile, ProxyFrame, RoutesFrame, RoutesReaderFrame,
+    Packet, PacketReader, PeerFrame, Profile, ProxyFrame, RoutesFrame, RoutesReaderFrame,
     TraceContext, UserFrame, sized_packet,
 };
 
@@ -62,17 +62,15 @@ pub(crate) const TARGETS: &[(&str, Run)] = &[
 
 /// Frames that open a stream.
 pub(crate) fn open(data: &[u8]) {
-    frames::<Open>(data);
     frames::<PeerOpening>(data);
-    for opening in frames::<Opening>(data) {
-        let (_, open) = opening.into_parts();
+    for open in frames::<Open>(data) {
         if let Open::Find(find) = &open {
             black_box((find.instance(), find.checks_path()));
         }
         if let Open::Control(control) = &open {
             black_box((control.is_probe(), control.is_for_denials()));
         }
-        if let Open::Dial(dial) = open {
+        if let Some(dial) = open.into_dial() {
             black_box((dial.client(), dial.application(), dial.is_probe()));
             black_box((dial.probe_by(), dial.backend(), dial.has_head_start()));
             let attributes = dial.attributes();

@@ -141,23 +141,17 @@ codes! {
         Untrusted = 9, "untrusted";
         /// An operator closed the connection; the dialer may reconnect.
         Kicked = 10, "kicked";
+        /// The process of a user or an agent exits, so its streams cannot resume.
+        Exited = 11, "exited";
     }
 }
 
-/// The close code of a user or an agent that exits, and whose streams therefore cannot be resumed. It is no variant of
-/// [`CloseCode`], because programs match on all of those.
-pub const EXITED: u32 = 11;
-
-/// Whether resumable streams end with a connection that either side has closed with `code`.
-#[must_use]
-pub fn forbids_resumption(code: u64) -> bool {
-    [
-        EXITED,
-        CloseCode::Untrusted.code(),
-        CloseCode::Kicked.code(),
-    ]
-    .map(u64::from)
-    .contains(&code)
+impl CloseCode {
+    /// Whether resumable streams end with a connection that either side has closed with this code.
+    #[must_use]
+    pub const fn forbids_resumption(self) -> bool {
+        matches!(self, Self::Untrusted | Self::Kicked | Self::Exited)
+    }
 }
 
 impl ResetCode {
@@ -253,11 +247,12 @@ mod tests {
                 (8, "internal"),
                 (9, "untrusted"),
                 (10, "kicked"),
+                (11, "exited"),
             ]
         );
         for code in CloseCode::ALL {
             assert_eq!(CloseCode::from_code(code.code()), Some(*code));
         }
-        assert_eq!((EXITED, CloseCode::from_code(11)), (11, None));
+        assert_eq!(CloseCode::from_code(12), None);
     }
 }

@@ -23,7 +23,7 @@ pub fn at_start(stored: Option<u64>, unix_seconds: u64) -> u64 {
 pub struct LaterStart {
     /// Its epoch.
     pub epoch: u64,
-    /// Its state, as known to the peer. Earlier versions do not report it.
+    /// Its state, if the peer knows it.
     pub state: Option<MemberState>,
 }
 
@@ -34,8 +34,6 @@ pub struct Receiver {
     pub is_accepted: bool,
     /// The time of its start in Unix seconds, according to the current clock.
     pub started: u64,
-    /// The current time in Unix seconds.
-    pub now: u64,
 }
 
 impl LaterStart {
@@ -43,17 +41,7 @@ impl LaterStart {
     /// be running and may be the later one.
     #[must_use]
     pub fn replaced_by(self, receiver: Receiver) -> Option<u64> {
-        let has_ended = match self.state {
-            Some(MemberState::Left | MemberState::Down) => true,
-            Some(
-                MemberState::Alive
-                | MemberState::Suspect
-                | MemberState::Draining
-                | MemberState::Other(_),
-            ) => false,
-            // That start's clock was ahead, or this clock is behind.
-            None => !receiver.is_accepted && self.epoch > receiver.now,
-        };
+        let has_ended = matches!(self.state, Some(MemberState::Left | MemberState::Down));
         // The clock was set after the receiver started: the receiver is the later start.
         let is_earlier = !receiver.is_accepted && self.epoch < receiver.started;
         (has_ended || is_earlier).then(|| at_start(Some(self.epoch), receiver.started))
@@ -84,35 +72,30 @@ mod tests {
     #[test]
     fn a_later_start_is_replaced_once_it_has_ended() {
         use MemberState::{Alive, Down, Draining, Left, Other, Suspect};
-        let fresh = |started, now| Receiver {
+        let fresh = |started| Receiver {
             is_accepted: false,
             started,
-            now,
         };
-        let accepted = |started, now| Receiver {
+        let accepted = |started| Receiver {
             is_accepted: true,
-            ..fresh(started, now)
+            ..fresh(started)
         };
         let above = Some(NOW + 1);
         for (state, receiver, epoch) in [
             // Peers know that it has ended.
-            (Some(Down), accepted(NOW - 60, NOW + 60), above),
-            (Some(Left), accepted(NOW - 60, NOW + 60), above),
-            (Some(Down), fresh(30, 40), above),
+            (Some(Down), accepted(NOW - 60), above),
+            (Some(Left), accepted(NOW - 60), above),
+            (Some(Down), fresh(30), above),
             // It may be running.
-            (Some(Alive), fresh(30, 40), None),
-            (Some(Suspect), fresh(30, 40), None),
-            (Some(Draining), fresh(30, 40), None),
-            (Some(Other(9)), fresh(30, 40), None),
-            (Some(Alive), fresh(NOW - 60, NOW + 60), None),
+            (Some(Alive), fresh(30), None),
+            (None, fresh(30), None),
+            (Some(Suspect), fresh(30), None),
+            (Some(Draining), fresh(30), None),
+            (Some(Other(9)), fresh(30), None),
+            (Some(Alive), fresh(NOW - 60), None),
             // It started first: the clock was set since the receiver started.
-            (Some(Alive), fresh(NOW + 5, NOW + 60), Some(NOW + 5)),
-            (Some(Alive), accepted(NOW + 5, NOW + 60), None),
-            // A peer of an earlier version does not report the state.
-            (None, fresh(30, 40), above),
-            (None, fresh(NOW + 5, NOW + 60), Some(NOW + 5)),
-            (None, fresh(NOW - 60, NOW + 60), None),
-            (None, accepted(30, 40), None),
+            (Some(Alive), fresh(NOW + 5), Some(NOW + 5)),
+            (Some(Alive), accepted(NOW + 5), None),
         ] {
             let later = LaterStart { epoch: NOW, state };
             assert_eq!(

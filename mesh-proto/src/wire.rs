@@ -14,7 +14,6 @@
 //! | `list.rs`, `ext.rs` | the encoding of bounded lists and of [`Ext`] |
 //! | `tags.rs` | the tags in the [`Ext`] of each frame |
 //! | `stream.rs` | the start of each stream: [`Open`] and [`Answer`] |
-//! | `opening.rs` | later first frames of a stream: [`Opening`] |
 //! | `acme.rs` | ACME challenges and certificates between proxies |
 //! | `flow.rs` | the packets of UDP flows |
 //! | `resume.rs`, `record.rs` | resumable streams: how they start and continue; the frames within them |
@@ -44,7 +43,6 @@ mod list;
 #[doc(hidden)]
 pub mod measured;
 pub mod members;
-mod opening;
 pub mod peer;
 #[doc(hidden)]
 pub mod peer_update;
@@ -73,7 +71,6 @@ pub use gossip::{
 };
 pub use limits::*;
 pub use members::{Member, MemberState, Members};
-pub use opening::{DialKind, Opening};
 pub use peer::{PeerChanged, PeerFrame, PeerHello, TakenForDead};
 pub use resume::{
     IdPrefix, Resume, ResumeAnswer, ResumeId, ResumeOffer, ResumeRequest, ResumeTicket,
@@ -83,7 +80,7 @@ pub use routes::{
     RoutesReaderFrame, RoutesRows, RoutesSnapshot, Row,
 };
 pub use stream::{
-    Answer, Dial, InvalidTraceContext, Open, OpenAdmin, OpenControl, Opened, Refused, TraceContext,
-    TraceId, clean_message,
+    Answer, Dial, DialKind, InvalidTraceContext, Open, OpenAdmin, OpenControl, Opened, Refused,
+    TraceContext, TraceId, clean_message,
 };
 pub use user::{Isolation, UserFrame};

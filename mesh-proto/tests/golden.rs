@@ -17,7 +17,7 @@ use std::fmt::Debug;
 use mesh_proto::wire::{
     About, AgentFrame, AgentHello, Answer, Connections, Dial, Draining, Ext, FRAME_HEADER_BYTES,
     Frame, FrameHeader, Gossip, GossipKind, GossipMessage, Leaving, Member, MemberHead,
-    MemberState, MemberUpdate, Members, Open, OpenAdmin, OpenControl, Opened, Opening, PeerChanged,
+    MemberState, MemberUpdate, Members, Open, OpenAdmin, OpenControl, Opened, PeerChanged,
     PeerFrame, PeerHello, Profile, ProfileId, Protocol, ProxyFrame, ProxyHello, Refused, Released,
     RoutesFrame, RoutesHead, RoutesReaderFrame, Service, Services, TakenForDead,
 };
@@ -135,7 +135,7 @@ fn open_dial() {
 #[test]
 fn open_flow_and_its_answers() {
     pinned(
-        &Opening::Flow(dial("10.0.0.7:53", "agent:a2")),
+        &Open::Flow(dial("10.0.0.7:53", "agent:a2")),
         &[
             "00000020 0007",
             "0f 7564703a31302e302e302e373a3533 02 6131 08 6167656e743a6132",
@@ -147,9 +147,7 @@ fn open_flow_and_its_answers() {
         &["00000007 0101", "01 04 04 01020304"],
     );
     let refused = Refused::new(Reason::Unsupported, "");
-    assert!(refused.is_by_older_node());
-    assert_eq!(refused.clone().understood().ext, [(3, Vec::new())]);
-    assert!(!refused.understood().is_by_older_node());
+    assert_eq!(refused.understood().ext, [(3, Vec::new())]);
 }
 
 #[test]
@@ -358,7 +356,7 @@ fn agent_leaving() {
     );
 }
 
-/// Older proxies skip this frame, because the high bit of its type is set.
+/// The frame is optional, so the high bit of its type is set.
 #[test]
 fn agent_connections() {
     pinned(

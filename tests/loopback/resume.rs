@@ -6,7 +6,7 @@ use mesh_harness::{Result, probe};
 use mesh_proto::close::ResetCode;
 use mesh_proto::refusal::Reason;
 use mesh_proto::wire::{
-    Answer, Dial, Opening, Refused, Resume, ResumeAnswer, ResumeId, ResumeOffer, ResumeRequest,
+    Answer, Dial, Open, Refused, Resume, ResumeAnswer, ResumeId, ResumeOffer, ResumeRequest,
 };
 use quinn::{RecvStream, SendStream};
 
@@ -23,7 +23,7 @@ const ACK: &[u8; 6] = b"\0\0\0\x08\x07\x02";
 type Path = (SendStream, RecvStream);
 
 /// The frame claims to be from alice, also if bob sends it.
-fn opening(target: &str, request: ResumeRequest) -> Result<Opening> {
+fn opening(target: &str, request: ResumeRequest) -> Result<Open> {
     let dial = Dial {
         target: target.parse()?,
         agent: "a1".parse()?,
@@ -33,7 +33,7 @@ fn opening(target: &str, request: ResumeRequest) -> Result<Opening> {
         trace: None,
         ext: Vec::new(),
     };
-    Ok(Opening::resumable(request, dial))
+    Ok(Open::resumable(request, dial))
 }
 
 async fn accepted(user: &Raw, request: ResumeRequest) -> Result<(ResumeAnswer, Path)> {
@@ -167,10 +167,10 @@ async fn a_refusal_ends_only_a_detached_stream_of_its_own_principal() -> Result 
     let (resume, mut path) = open(&alice).await?;
     let numbered = |attempt| ResumeRequest::Resume(Resume { attempt, ..resume });
     let notify = async |user: &Raw, attempt| {
-        let Opening::Resume(resume, dial) = opening(ECHO, numbered(0))? else {
+        let Open::Resume(resume, dial) = opening(ECHO, numbered(0))? else {
             bail!("not a request to resume")
         };
-        let notice = Opening::Resume(resume, dial.with_refused_attempt(attempt));
+        let notice = Open::Resume(resume, dial.with_refused_attempt(attempt));
         let (answer, ..) = quic::ask(&user.connection, &notice).await?;
         ensure!(matches!(answer, Answer::Refused(_)), "{answer:?}");
         // The notice follows its answer. A new dial takes the same way after it.

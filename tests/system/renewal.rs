@@ -72,6 +72,12 @@ impl Renewals {
     }
 
     fn bundle(&self, kind: Kind, name: &str, left_secs: i64) -> Result {
+        self.locked_bundle(kind, name, left_secs).map(drop)
+    }
+
+    /// Like [`Self::bundle`], but no node can save a renewal in the file until the result is dropped. Unlike permissions,
+    /// the lock also stops root.
+    fn locked_bundle(&self, kind: Kind, name: &str, left_secs: i64) -> Result<fs::File> {
         let issued = self.issue(kind, name, left_secs)?;
         let proxies = Vec::from_iter((kind == Kind::Agent).then(|| self.quic.to_string()));
         let join = JoinFile::new(
@@ -80,8 +86,10 @@ impl Renewals {
             issued.cert_pem,
             issued.key_pem,
         );
-        self.fleet
-            .write(&format!("{name}.join"), &join.to_text("")?)
+        let fresh = tempfile::NamedTempFile::new_in(self.fleet.dir())?;
+        fs::write(&fresh, join.to_text("")?)?;
+        fresh.as_file().lock()?;
+        Ok(fresh.persist(self.path(&format!("{name}.join")))?)
     }
 
     fn start(&self, line: &str, expected: &str) -> Result<Process> {
@@ -182,9 +190,7 @@ fn nodes_save_renewed_certificates_and_start_with_them() -> Result {
 async fn the_proxy_names_an_agent_that_cannot_save_its_certificate() -> Result {
     let cluster = Renewals::new()?;
     let (_proxy, _signer) = (cluster.proxy()?, cluster.signer()?);
-    let directory = fs::File::open(cluster.fleet.dir())?;
-    directory.lock()?;
-    cluster.bundle(Kind::Agent, "a1", DUE)?;
+    let _lock = cluster.locked_bundle(Kind::Agent, "a1", DUE)?;
     let _agent = cluster.start("--join a1.join", RENEWED)?;
     until("the status names the agent", || {
         cluster
@@ -198,10 +204,7 @@ async fn the_proxy_names_an_agent_that_cannot_save_its_certificate() -> Result {
 async fn unsaved_certificates_survive_reloads_of_expired_files() -> Result {
     let cluster = Renewals::new()?;
     let (mut proxy, _signer) = (cluster.proxy()?, cluster.signer()?);
-    // Unlike permissions, the lock also stops root.
-    let directory = fs::File::open(cluster.fleet.dir())?;
-    directory.lock()?;
-    cluster.bundle(Kind::Proxy, "p1", 12)?;
+    let lock = cluster.locked_bundle(Kind::Proxy, "p1", 12)?;
     let end = now() + 12;
     proxy.wait_for_log("it is kept in memory until the next restart")?;
     until("the file has expired", || now() > end).await?;
@@ -220,7 +223,7 @@ async fn unsaved_certificates_survive_reloads_of_expired_files() -> Result {
     let saved = metrics.get("mesh_cert_expiry_timestamp_seconds{certificate=\"saved\"}")?;
     assert!(saved <= end as f64, "{saved}");
     // The agent connects only if the proxy presents the renewed certificate.
-    drop(directory);
+    drop(lock);
     cluster.bundle(Kind::Agent, "a1", DUE)?;
     cluster.start("--join a1.join", RENEWED)?;
     // An operator's new file still applies.

@@ -6,10 +6,6 @@ use mesh_proto::name::Cluster;
 
 use crate::files::FileError;
 use crate::identity::{Identity, IdentityError};
-use crate::text::{CUT_BEFORE_END, CUT_IN_BEGIN};
-
-pub(super) const FOUND_KEY: &str = ", but a private key: are `cert` and `key` swapped?";
-pub(super) const FOUND_CERTIFICATE: &str = ", but a certificate: are `cert` and `key` swapped?";
 
 /// A node's certificate, key or authority cannot be used. The message has the file, the reason and the remedy.
 #[derive(Debug, thiserror::Error)]
@@ -26,6 +22,8 @@ pub enum CredentialsError {
         expected: &'static str,
         /// The actual kind of data, preceded by a separator; empty if unknown.
         why: String,
+        /// The cause, if it is a common one.
+        mistake: Option<PemMistake>,
     },
     /// The certificate has no valid identity.
     #[error("{}: {source}; issue one with `mesh certs issue`", path.display())]
@@ -139,21 +137,4 @@ pub enum PemMistake {
     FoundKey,
     /// The file has a certificate instead of a private key.
     FoundCertificate,
-}
-
-impl CredentialsError {
-    /// Returns the cause of [`Self::NotPem`]. That variant is released, so it cannot get a field for it.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn pem_mistake(&self) -> Option<PemMistake> {
-        let Self::NotPem { why, .. } = self else {
-            return None;
-        };
-        match why.trim_start_matches(": ") {
-            CUT_BEFORE_END | CUT_IN_BEGIN => Some(PemMistake::CutOff),
-            FOUND_KEY => Some(PemMistake::FoundKey),
-            FOUND_CERTIFICATE => Some(PemMistake::FoundCertificate),
-            _ => None,
-        }
-    }
 }

@@ -2,14 +2,17 @@
 
 use std::path::Path;
 
-use rustls_pki_types::pem::PemObject;
+use rustls_pki_types::pem::{self, PemObject};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
-use super::error::{CredentialsError, FOUND_CERTIFICATE, FOUND_KEY};
+use super::error::{CredentialsError, PemMistake};
 use crate::text::describe_pem_error;
 
 /// The maximum number of certificates in one file: a chain, or several authorities while one is replaced.
 pub(super) const CERTIFICATES_MAX: usize = 16;
+
+const FOUND_KEY: &str = ", but a private key: are `cert` and `key` swapped?";
+const FOUND_CERTIFICATE: &str = ", but a certificate: are `cert` and `key` swapped?";
 
 /// The path and the contents of a file.
 #[derive(Clone, Copy)]
@@ -24,27 +27,26 @@ impl<'a> Pem<'a> {
     }
 
     pub(crate) fn certificates(&self) -> Result<Vec<CertificateDer<'static>>, CredentialsError> {
-        let not_pem = |why: String| CredentialsError::NotPem {
+        let not_pem = |(why, mistake)| CredentialsError::NotPem {
             path: self.path.to_owned(),
             expected: "certificate in PEM (BEGIN CERTIFICATE)",
             why,
+            mistake,
         };
         let mut certificates = Vec::new();
         for certificate in CertificateDer::pem_slice_iter(self.content) {
-            certificates
-                .push(certificate.map_err(|e| not_pem(format!(": {}", describe_pem_error(&e))))?);
+            certificates.push(certificate.map_err(|error| not_pem(describe(&error)))?);
             if certificates.len() > CERTIFICATES_MAX {
-                return Err(not_pem(format!(
-                    ", or too many of them: the limit is {CERTIFICATES_MAX}"
-                )));
+                let why = format!(", or too many of them: the limit is {CERTIFICATES_MAX}");
+                return Err(not_pem((why, None)));
             }
         }
         if certificates.is_empty() {
             let hint = match PrivateKeyDer::from_pem_slice(self.content) {
-                Ok(_) => FOUND_KEY,
-                Err(_) => "",
+                Ok(_) => (FOUND_KEY.to_owned(), Some(PemMistake::FoundKey)),
+                Err(_) => (String::new(), None),
             };
-            return Err(not_pem(hint.to_owned()));
+            return Err(not_pem(hint));
         }
         Ok(certificates)
     }
@@ -56,19 +58,34 @@ impl<'a> Pem<'a> {
 
     pub(super) fn private_key(&self) -> Result<PrivateKeyDer<'static>, CredentialsError> {
         PrivateKeyDer::from_pem_slice(self.content).map_err(|error| {
-            let why = if CertificateDer::from_pem_slice(self.content).is_ok() {
-                FOUND_CERTIFICATE.to_owned()
+            let (why, mistake) = if CertificateDer::from_pem_slice(self.content).is_ok() {
+                (
+                    FOUND_CERTIFICATE.to_owned(),
+                    Some(PemMistake::FoundCertificate),
+                )
             } else if self.content.windows(9).any(|text| text == b"ENCRYPTED") {
-                ", but an encrypted one: store it decrypted, and readable only by the node"
-                    .to_owned()
+                let why =
+                    ", but an encrypted one: store it decrypted, and readable only by the node";
+                (why.to_owned(), None)
             } else {
-                format!(": {}", describe_pem_error(&error))
+                describe(&error)
             };
             CredentialsError::NotPem {
                 path: self.path.to_owned(),
                 expected: "private key in PEM (BEGIN PRIVATE KEY)",
                 why,
+                mistake,
             }
         })
     }
+}
+
+/// Returns the fields `why` and `mistake` of [`CredentialsError::NotPem`] for an error of the parser.
+fn describe(error: &pem::Error) -> (String, Option<PemMistake>) {
+    let is_cut_off = matches!(
+        error,
+        pem::Error::MissingSectionEnd { .. } | pem::Error::IllegalSectionStart { .. }
+    );
+    let why = format!(": {}", describe_pem_error(error));
+    (why, is_cut_off.then_some(PemMistake::CutOff))
 }

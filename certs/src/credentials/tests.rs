@@ -116,12 +116,30 @@ fn files_without_the_expected_pem_are_rejected() {
         assert!(matches!(error, CredentialsError::NotPem { .. }), "{error}");
     }
     let cut = fixture.fail(ca, &cert[..100], key, "a1.pem");
-    assert_eq!(cut.pem_mistake(), Some(PemMistake::CutOff));
+    assert!(matches!(
+        cut,
+        CredentialsError::NotPem {
+            mistake: Some(PemMistake::CutOff),
+            ..
+        }
+    ));
     let swapped = fixture.fail(ca, key, cert, "a1.pem");
-    assert_eq!(swapped.pem_mistake(), Some(PemMistake::FoundKey));
+    assert!(matches!(
+        swapped,
+        CredentialsError::NotPem {
+            mistake: Some(PemMistake::FoundKey),
+            ..
+        }
+    ));
     assert!(swapped.to_string().contains("swapped"), "{swapped}");
     let swapped = fixture.fail(ca, cert, cert, "a1.key");
-    assert_eq!(swapped.pem_mistake(), Some(PemMistake::FoundCertificate));
+    assert!(matches!(
+        swapped,
+        CredentialsError::NotPem {
+            mistake: Some(PemMistake::FoundCertificate),
+            ..
+        }
+    ));
     assert!(swapped.to_string().contains("swapped"), "{swapped}");
     let encrypted =
         "-----BEGIN ENCRYPTED PRIVATE KEY-----\nAAAA\n-----END ENCRYPTED PRIVATE KEY-----\n";

@@ -113,9 +113,8 @@ impl Pool {
 
         let mut has_succeeded = false;
         if let Some((reached, round_trips)) = result {
-            // A proxy reports its round trips to its peers, which is how one probe covers a zone. A proxy of an earlier
-            // version reports none, and writes each probe to its log. So an answer without them counts as a failure,
-            // and the backoff keeps such probes rare.
+            // A proxy reports its round trips to its peers, which is how one probe covers a zone. An answer without
+            // them counts as a failure, so that the backoff keeps such probes rare.
             has_succeeded = reached == *proxy && !round_trips.peers.is_empty();
             self.record_round_trips(now, &reached, round_trips, false);
         }

@@ -6,8 +6,8 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 use super::frame::{Ext, Frame, FrameHeader, WireError};
 use super::limits::{CONTROL_BYTES_MAX, OPEN_BYTES_MAX};
-use super::opening::Opening;
 use super::read::PeerRead;
+use super::stream::Open;
 use super::{codec, ext, list, tags};
 
 const OPEN_ACME: u16 = 0x0009;
@@ -17,11 +17,11 @@ const ACME_REPORT: u16 = 0x0801;
 /// The most names in one report.
 pub const REPORT_NAMES_MAX: usize = 256;
 
-/// The first frame of a stream between peers. All other connections read [`Opening`], and so refuse a query.
+/// The first frame of a stream between peers. All other connections read [`Open`], and so refuse a query.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PeerOpening {
     /// A frame that other connections know too.
-    Common(Opening),
+    Common(Open),
     /// Answered with `Opened` and an [`AcmeReport`].
     Acme(AcmeQuery),
     /// Answered with `Opened` and a report in JSON.
@@ -165,7 +165,7 @@ impl Frame for PeerOpening {
         match header.kind {
             OPEN_ACME => codec::decode_frame(header, body, Self::Acme),
             OPEN_READ => codec::decode_frame(header, body, Self::Read),
-            _ => Ok(Opening::decode(header, body)?.map(Self::Common)),
+            _ => Ok(Open::decode(header, body)?.map(Self::Common)),
         }
     }
 }

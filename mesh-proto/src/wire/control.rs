@@ -30,7 +30,7 @@ pub enum AgentFrame {
     Services(Services),
     /// The agent wants to disconnect.
     Leaving(Leaving),
-    /// The number of the agent's connections. Optional: older proxies skip this frame.
+    /// The number of the agent's connections. The frame is optional.
     Connections(Connections),
 }
 
@@ -82,7 +82,7 @@ impl AgentHello {
         self
     }
 
-    /// The services that fail their health check. Earlier versions report them only in [`Services`].
+    /// The services that fail their health check.
     #[doc(hidden)]
     #[must_use]
     pub fn failing(&self) -> Vec<ServiceName> {
@@ -198,7 +198,7 @@ impl Services {
         }
     }
 
-    /// When the agent's certificate ends, in Unix seconds. Earlier versions do not report it.
+    /// When the agent's certificate ends, in Unix seconds.
     #[must_use]
     pub fn certificate_end(&self) -> Option<i64> {
         ext::get_array(&self.ext, tags::services::CERTIFICATE_END).map(i64::from_be_bytes)

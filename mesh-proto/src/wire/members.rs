@@ -105,7 +105,7 @@ impl Members {
         self
     }
 
-    /// Whether the sender lets agents rebalance. Earlier versions always do.
+    /// Whether the sender lets agents rebalance.
     #[must_use]
     pub fn allows_rebalancing(&self) -> bool {
         ext::get(&self.ext, tags::members::NO_REBALANCING).is_none()

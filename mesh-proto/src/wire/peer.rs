@@ -316,7 +316,7 @@ impl TakenForDead {
         }
     }
 
-    /// The state of that start. Earlier versions do not report it.
+    /// The state of that start, if the sender knows it.
     #[must_use]
     pub fn state(&self) -> Option<MemberState> {
         let code = u16::from_be_bytes(ext::get_array(&self.ext, tags::taken_for_dead::STATE)?);

@@ -35,7 +35,7 @@ impl Members {
         self
     }
 
-    /// Returns those round trips. `None` if the sender is of an earlier version.
+    /// Returns those round trips. `None` if the frame has none.
     #[doc(hidden)]
     #[must_use]
     pub fn round_trips(&self) -> Option<Vec<(NodeName, Duration)>> {

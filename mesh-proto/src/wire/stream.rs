@@ -1,6 +1,7 @@
 //! The start of each stream: an [`Open`], answered with `Opened` or `Refused`. Raw bytes follow.
 
 mod attributes;
+mod open;
 mod refused;
 mod trace;
 
@@ -8,42 +9,18 @@ use std::net::IpAddr;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de, ser};
 
+pub use self::open::{DialKind, Open};
 pub use self::refused::Refused;
 pub use self::trace::{InvalidTraceContext, TraceContext, TraceId};
 use super::frame::{Ext, Frame, FrameHeader, WireError};
 use super::limits::{HOPS_LEFT_MAX, MESSAGE_BYTES_MAX, OPEN_BYTES_MAX};
-use super::routes::{OpenFind, OpenRoutes};
 use super::{codec, ext, tags};
 use crate::name::AgentRef;
 use crate::principal::Principal;
 use crate::target::Target;
 
-const OPEN_CONTROL: u16 = 0x0001;
-const OPEN_DIAL: u16 = 0x0002;
-const OPEN_ROUTES: u16 = 0x0003;
-const OPEN_ADMIN: u16 = 0x0004;
-const OPEN_FIND: u16 = 0x0005;
-const OPEN_CLUSTER_ROUTES: u16 = 0x0006;
 const OPENED: u16 = 0x0101;
 const REFUSED: u16 = 0x0102;
-
-/// The first frame of a stream, which has its purpose.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Open {
-    /// The control stream, an agent's first stream to a proxy.
-    Control(OpenControl),
-    /// A connection to a target.
-    Dial(Dial),
-    /// Between proxies: subscribes to the agents that the receiver holds.
-    Routes(OpenRoutes),
-    /// Between proxies: asks once whether the receiver holds an agent.
-    Find(OpenFind),
-    /// From a user to a proxy: opens the admin API, which is HTTP/1.1 after the answer.
-    Admin(OpenAdmin),
-    /// Between proxies: subscribes to the other clusters that are connected to the receiver. They need their
-    /// own stream, because readers of `Routes` reject names with a dot.
-    ClusterRoutes(OpenRoutes),
-}
 
 /// Opens the control stream of a connection.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -182,35 +159,6 @@ impl Dial {
     }
 }
 
-impl Frame for Open {
-    const BODY_BYTES_MAX: usize = OPEN_BYTES_MAX;
-
-    fn encode(&self, out: &mut Vec<u8>) -> Result<(), WireError> {
-        match self {
-            Self::Control(body) => codec::encode_frame::<Self>(OPEN_CONTROL, body, out),
-            Self::Dial(body) => codec::encode_frame::<Self>(OPEN_DIAL, body, out),
-            Self::Routes(body) => codec::encode_frame::<Self>(OPEN_ROUTES, body, out),
-            Self::Find(body) => codec::encode_frame::<Self>(OPEN_FIND, body, out),
-            Self::Admin(body) => codec::encode_frame::<Self>(OPEN_ADMIN, body, out),
-            Self::ClusterRoutes(body) => {
-                codec::encode_frame::<Self>(OPEN_CLUSTER_ROUTES, body, out)
-            }
-        }
-    }
-
-    fn decode(header: FrameHeader, body: &[u8]) -> Result<Option<Self>, WireError> {
-        match header.kind {
-            OPEN_CONTROL => codec::decode_frame(header, body, Self::Control),
-            OPEN_DIAL => codec::decode_frame(header, body, Self::Dial),
-            OPEN_ROUTES => codec::decode_frame(header, body, Self::Routes),
-            OPEN_FIND => codec::decode_frame(header, body, Self::Find),
-            OPEN_ADMIN => codec::decode_frame(header, body, Self::Admin),
-            OPEN_CLUSTER_ROUTES => codec::decode_frame(header, body, Self::ClusterRoutes),
-            _ => codec::unknown(header, body),
-        }
-    }
-}
-
 /// The answer to an [`Open`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Answer {
@@ -243,7 +191,7 @@ impl Opened {
         self
     }
 
-    /// The count of [`Self::with_processes`]. It is 0 in the answers of earlier versions.
+    /// The count of [`Self::with_processes`].
     #[doc(hidden)]
     #[must_use]
     pub fn processes(&self) -> u8 {
@@ -296,14 +244,11 @@ fn check_hops(hops_left: u8) -> Result<u8, String> {
 
 // `serialize_with` requires this signature.
 #[expect(clippy::trivially_copy_pass_by_ref)]
-pub(super) fn serialize_hops<S: Serializer>(
-    hops_left: &u8,
-    serializer: S,
-) -> Result<S::Ok, S::Error> {
+fn serialize_hops<S: Serializer>(hops_left: &u8, serializer: S) -> Result<S::Ok, S::Error> {
     serializer.serialize_u8(check_hops(*hops_left).map_err(ser::Error::custom)?)
 }
 
-pub(super) fn deserialize_hops<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u8, D::Error> {
+fn deserialize_hops<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u8, D::Error> {
     check_hops(u8::deserialize(deserializer)?).map_err(de::Error::custom)
 }
 

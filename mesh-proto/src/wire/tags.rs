@@ -199,7 +199,7 @@ tags! {
     /// The time of the answering node in Unix milliseconds, as a big-endian u64.
     CLOCK = 1;
 
-    /// Whether the answering proxy is isolated, until an `Isolation` follows. Earlier versions do not report it.
+    /// Whether the answering proxy is isolated, until an `Isolation` follows.
     ISOLATED = 3 => by_isolated_proxy, is_by_isolated_proxy;
 
     /// The number of the flow, if its packets may travel in datagrams.
@@ -211,7 +211,7 @@ tags! {
     /// What the agent has received of a stream that resumes, as a big-endian u64.
     RECEIVED = 6;
 
-    /// Whether the agent has answered the probe that an `OpenFind` has requested. Earlier versions ignore that request.
+    /// Whether the agent has answered the probe that an `OpenFind` has requested. Only version 0.6.0 reads it.
     CHECKED_PATH = 7 => with_checked_path, has_checked_path;
 
     /// The connect time of a `DialReport`, in microseconds.
@@ -244,7 +244,7 @@ tags! {
     /// Whether the destination cluster has sent the refusal. A connection to it then exists, whatever the reason.
     OTHER_CLUSTER = 2 => by_other_cluster, is_by_other_cluster;
 
-    /// A flag: the sender knows the opening frame.
+    /// A flag: the sender knows the opening frame. Only version 0.6.0 reads it.
     UNDERSTOOD = 3;
 
     /// Whether the target is known to be forbidden for every principal.
@@ -295,7 +295,7 @@ tags! {
     /// The names of the services that fail their health check.
     FAILING = 2;
 
-    /// When the validity of the agent's certificate starts, in Unix seconds. Earlier versions do not report it.
+    /// When the validity of the agent's certificate starts, in Unix seconds.
     CERTIFICATE_START = 3 => with_certificate_start, certificate_start: i64;
 }
 
@@ -318,7 +318,7 @@ tags! {
     /// The agent's problems, one bit each, as a big-endian u32.
     PROBLEMS = 3;
 
-    /// The digest of the agent's effective config. Earlier versions and embedded agents do not report it.
+    /// The digest of the agent's effective config. Version 0.6.0 and embedded agents do not report it.
     #[doc(hidden)]
     CONFIG_DIGEST = 4 => with_config_digest, config_digest: u64;
 }
@@ -329,8 +329,7 @@ tags! {
     /// The URLs of the receiver's share.
     SHARE_URLS = 1;
 
-    /// The SHA-256 hash of the sender's current certificate, which may be newer than that of the connection. Earlier
-    /// versions do not report it.
+    /// The SHA-256 hash of the sender's current certificate, which may be newer than that of the connection.
     CERTIFICATE = 2 => with_certificate, certificate: [u8; 32];
 
     /// A flag: agents must not rebalance.
@@ -389,7 +388,7 @@ tags! {
     /// in a `PeerHello`.
     DENY_PART = 8;
 
-    /// Whether the sender of a `PeerHello` accepts the certificates of single sign-on.
+    /// Whether the sender of a `PeerHello` accepts the certificates of single sign-on. Only version 0.6.0 reads it.
     #[doc(hidden)]
     ACCEPTS_SSO = 9 => accepting_sso, accepts_sso;
 

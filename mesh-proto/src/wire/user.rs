@@ -15,7 +15,7 @@ const PROXY_ISOLATION: u16 = 0x0306;
 pub enum UserFrame {
     /// The proxy is about to stop.
     Draining(Draining),
-    /// The proxy has become isolated, or is no longer. Optional: older users skip this frame.
+    /// The proxy has become isolated, or is no longer. The frame is optional.
     Isolation(Isolation),
 }
 

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use mesh_proto::wire::acme::{AcmeReport, PeerOpening};
 use mesh_proto::wire::denials::DenialFrame;
 use mesh_proto::wire::{
-    AgentFrame, Answer, Frame, FrameHeader, Gossip, Member, MemberState, Members, Open, Opening,
-    PeerFrame, ProxyFrame, RoutesFrame, RoutesReaderFrame, UserFrame, WireError,
+    AgentFrame, Answer, Frame, FrameHeader, Gossip, Member, MemberState, Members, Open, PeerFrame,
+    ProxyFrame, RoutesFrame, RoutesReaderFrame, UserFrame, WireError,
 };
 
 use super::{MEMBER, member, pinned};
@@ -27,8 +27,7 @@ fn known<F: Frame>() -> BTreeSet<u16> {
 /// If you add a frame, add its bytes to this directory and its type here.
 #[test]
 fn every_frame_is_pinned() {
-    assert_eq!(known::<Open>(), [1, 2, 3, 4, 5, 6].into());
-    assert_eq!(known::<Opening>(), [1, 2, 3, 4, 5, 6, 7, 8, 11].into());
+    assert_eq!(known::<Open>(), [1, 2, 3, 4, 5, 6, 7, 8, 11].into());
     assert_eq!(
         known::<PeerOpening>(),
         [1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11].into()

@@ -2,8 +2,8 @@
 
 use mesh_proto::refusal::Reason;
 use mesh_proto::wire::{
-    Answer, Open, Opened, Opening, Refused, Resume, ResumeAnswer, ResumeId, ResumeOffer,
-    ResumeRequest, ResumeTicket,
+    Answer, Open, Opened, Refused, Resume, ResumeAnswer, ResumeId, ResumeOffer, ResumeRequest,
+    ResumeTicket,
 };
 
 use super::{dial, pinned};
@@ -57,7 +57,7 @@ fn the_offer_and_its_ticket() {
 #[test]
 fn the_request_to_resume_and_its_count() {
     pinned(
-        &Opening::Resume(RESUME, dial("10.0.0.7:22", "user:alice")),
+        &Open::Resume(Box::new(RESUME), dial("10.0.0.7:22", "user:alice")),
         &[
             "00000044 0008",
             "11111111111111111111111111111111",
@@ -93,7 +93,7 @@ fn an_id_that_the_origin_chooses() {
     };
     let request = ResumeRequest::Offer(offer);
     pinned(
-        &Opening::resumable(request, dial("10.0.0.7:22", "user:alice")),
+        &Open::resumable(request, dial("10.0.0.7:22", "user:alice")),
         &[
             "0000003c 000b",
             DIAL,

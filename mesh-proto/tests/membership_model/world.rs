@@ -417,7 +417,6 @@ impl World {
                 later.replaced_by(Receiver {
                     is_accepted: true,
                     started: 0,
-                    now: 0,
                 })
             }
             Some(_) | None => (!was_met).then_some(later + 1),

@@ -58,9 +58,7 @@ use mesh_pool::connections::ProxyConnectionHandle;
 use mesh_proto::refusal::Reason;
 use mesh_proto::target::{IpProtocol, Target};
 use mesh_proto::wire::measured::DialReport;
-use mesh_proto::wire::{
-    Answer, Dial, DialKind, Open, Opened, Opening, Refused, ResumeOffer, WireError,
-};
+use mesh_proto::wire::{Answer, Dial, DialKind, Open, Opened, Refused, ResumeOffer, WireError};
 use tokio::sync::SemaphorePermit;
 use tokio::time::Instant;
 
@@ -401,8 +399,11 @@ async fn read_request(
     let timeout = context.config().common.quic.handshake_timeout;
     let read = tokio::time::timeout(timeout, reader.next(recv)).await;
 
-    let request = match read.map(|read| read.map(Opening::into_parts)) {
-        Ok(Ok((kind, Open::Dial(dial)))) => admit(context, ServedDial { dial, kind }, send),
+    let request = match read.map(|read| read.map(|open: Open| (open.dial_kind(), open))) {
+        Ok(Ok((
+            kind,
+            Open::Dial(dial) | Open::Flow(dial) | Open::Resume(_, dial) | Open::WithId(dial),
+        ))) => admit(context, ServedDial { dial, kind }, send),
         Ok(Ok((_, Open::Control(_)))) => Err(Refused::new(
             Reason::Unsupported,
             "the agent already has a control stream with its proxy",

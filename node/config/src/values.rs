@@ -287,11 +287,7 @@ pub(super) fn advertised_address() -> Setting<String> {
             return parse_dial_address(check, key, text);
         }
         let what = format!("{} is a URL", quoted(&mask_password(text)));
-        check.reject(
-            key,
-            what,
-            "write host:port, because earlier versions cannot dial URLs",
-        )
+        check.reject(key, what, "write host:port")
     })
     .shown(String::clone)
 }

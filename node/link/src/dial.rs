@@ -29,7 +29,7 @@ use mesh_proto::diagnosis::{Diagnosis, received};
 use mesh_proto::refusal::Reason;
 use mesh_proto::target::IpProtocol;
 use mesh_proto::wire::{
-    Answer, Dial, Opened, Opening, Refused, Resume, ResumeAnswer, ResumeRequest, WireError,
+    Answer, Dial, Open, Refused, Resume, ResumeAnswer, ResumeRequest, WireError,
 };
 use mesh_quic::flow::Datagrams;
 use parking_lot::Mutex;
@@ -85,12 +85,12 @@ impl Resumption {
     }
 
     /// Returns the frame that opens the stream for `dial`.
-    fn opening(&self, dial: Dial) -> Opening {
+    fn opening(&self, dial: Dial) -> Open {
         let dial = match self.refused_attempt {
             Some(attempt) => dial.with_refused_attempt(attempt),
             None => dial,
         };
-        Opening::resumable(self.request, dial)
+        Open::resumable(self.request, dial)
     }
 
     /// Returns the id of the agent's process that holds the stream. It is `None` for an offer that has no ticket.
@@ -215,7 +215,7 @@ impl<'a, 's> PendingDial<'a, 's> {
     ) -> Result<TunnelStream, DialFailure> {
         let open = frames::encode(&match self.resumption {
             Some(resumption) => resumption.opening(dial),
-            None => Opening::dial(self.protocol, dial),
+            None => Open::dial(self.protocol, dial),
         })
         .map_err(DialFailure::Encode)?;
 
@@ -280,8 +280,10 @@ impl<'a, 's> PendingDial<'a, 's> {
                 .is_undelivered
                 .store(is_undelivered, Ordering::Relaxed);
         }
-        let request = self.resumption.map(|resumption| &resumption.request);
-        let opened = opened(answer, self.protocol, request)?;
+        let opened = match answer {
+            Answer::Opened(opened) => opened,
+            Answer::Refused(refused) => return Err(DialFailure::Refused(refused)),
+        };
         self.send.meter().set_dial(began.elapsed(), opened.report());
         // The answer permits datagrams by naming the number of the flow. Otherwise the packets stay on the stream.
         if self.flow.is_some() && opened.flow() == self.flow {
@@ -306,42 +308,12 @@ impl<'a, 's> PendingDial<'a, 's> {
     }
 }
 
-/// Turns a refusal into a failure. An older node refuses a UDP flow or a request to resume because it does not know the
-/// frame, and that is reported as [`DialFailure::TooOld`].
-fn opened(
-    answer: Answer,
-    protocol: IpProtocol,
-    request: Option<&ResumeRequest>,
-) -> Result<Opened, DialFailure> {
-    let refused = match answer {
-        Answer::Opened(opened) => return Ok(opened),
-        Answer::Refused(refused) => refused,
-    };
-    Err(match (protocol, request) {
-        _ if !refused.is_by_older_node() => DialFailure::Refused(refused),
-        (IpProtocol::Udp, _) => DialFailure::TooOld(LaterDial::Flow),
-        (_, Some(ResumeRequest::Resume(_))) => DialFailure::TooOld(LaterDial::Resume),
-        (IpProtocol::Tcp, _) => DialFailure::Refused(refused),
-    })
-}
-
-/// A kind of dial that was added in a later version, so that older nodes do not know it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum LaterDial {
-    /// A dial for a UDP flow.
-    Flow,
-    /// A request to resume a stream.
-    Resume,
-}
-
 /// Why a dial failed on one connection. If its reason is `lost`, the dial may be repeated unless
 /// [`EarlyBytes::were_sent`].
 #[derive(Debug)]
 pub enum DialFailure {
     /// The remote node refused the dial.
     Refused(Refused),
-    /// The remote node does not know this kind of dial.
-    TooOld(LaterDial),
     /// The remote node allows no further stream.
     StreamLimit,
     /// The remaining streams of the connection are kept for other sites and targets. [`PendingDial`] never returns
@@ -368,7 +340,6 @@ impl DialFailure {
     pub fn reason(&self) -> Reason {
         match self {
             Self::Refused(refused) => refused.reason,
-            Self::TooOld(_) => Reason::Unsupported,
             Self::StreamLimit | Self::ApplicationLimit => Reason::Overloaded,
             Self::Ended | Self::Lost(_) | Self::Silent => Reason::Lost,
             Self::Timeout => Reason::Timeout,
@@ -382,8 +353,6 @@ impl DialFailure {
     pub fn diagnosis(&self, remote: impl fmt::Display, deadline: Duration) -> Diagnosis {
         match self {
             Self::Refused(refused) => refused.diagnosis(),
-            Self::TooOld(LaterDial::Flow) => format!("{remote} is too old for UDP: update it").into(),
-            Self::TooOld(LaterDial::Resume) => format!("{remote} is too old to resume streams: update it").into(),
             Self::StreamLimit => format!("{remote} has reached its limit of open streams (its quic.streams_max)").into(),
             Self::ApplicationLimit => Diagnosis::new(
                 format!("{remote} is near its limit of open streams, and the rest is kept for other sites and targets"),

@@ -54,7 +54,7 @@ pub struct RenewBody {
 #[derive(Serialize, Deserialize)]
 pub struct RenewedBody {
     pub certificate: String,
-    /// The intermediates. Earlier versions reject them in `certificate`.
+    /// The intermediates. Nodes reject them in `certificate`.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub chain: String,
 }

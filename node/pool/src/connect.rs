@@ -13,6 +13,7 @@
 
 mod addresses;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use certs::{Credentials, ForeignAuthority};
@@ -59,8 +60,8 @@ pub(super) struct NewProxyConnection {
     pub(super) hello: ProxyHello,
     /// The services that were announced to the proxy.
     pub(super) services: Vec<Service>,
-    /// Whether the hello named a service that fails its health check.
-    pub(super) has_announced_failing: bool,
+    /// The services that failed their health checks according to the hello.
+    pub(super) failing: Arc<Vec<ServiceName>>,
     /// The certificates of both sides in the handshake. When one changes, the connection is replaced.
     pub(super) certificates: HandshakeCertificates,
     /// The validity of the agent's certificate in the handshake.
@@ -449,7 +450,7 @@ impl<'a> PendingProxyConnection<'a> {
                     control,
                     hello,
                     services,
-                    has_announced_failing: !failing.is_empty(),
+                    failing,
                 });
             }
             // The exchange has failed because the connection was closed. The reason of the close explains more.

@@ -182,8 +182,8 @@ pub struct ProxyConnectionHandle {
     timed_out: AtomicBool,
     /// Whether [`ProxyConnections::count`] includes this connection.
     is_counted: AtomicBool,
-    /// Whether the connection has carried a resumable stream, one that can continue on another connection. If so, its
-    /// proxy is recent enough to know the close code [`EXITED`](mesh_proto::close::EXITED).
+    /// Whether the connection has carried a resumable stream, one that can continue on another connection. Only
+    /// streams that end in this process count: those that pass through a tunnel can resume after its proxy has exited.
     pub has_resumable: AtomicBool,
     /// The proxy's last report about other processes with this agent's identity.
     pub clones: CloneReport,

@@ -36,7 +36,8 @@ use mesh_link::final_end;
 use mesh_link::quic::frames::FrameError;
 use mesh_link::quic::transport::StreamLimit;
 use mesh_link::quic::{CloseReason, ConnectionError, RecvStream, SendStream};
-use mesh_proto::close::{CloseCode, EXITED};
+use mesh_proto::close::CloseCode;
+use mesh_proto::name::ServiceName;
 use mesh_proto::pool::ReleaseReason;
 use mesh_proto::wire::denials::DenialStatus;
 use mesh_proto::wire::{AgentFrame, Draining, Members, ProxyFrame, Service, Services};
@@ -58,10 +59,6 @@ const LOG_TARGET: &str = "node::agent::session";
 
 /// The age at which a connection clears the recorded failures of its proxy, so that the next one is a warning again.
 const SETTLED_AFTER: Duration = Duration::from_secs(60);
-
-/// How long a replaced connection stays open at least. Proxies up to version 0.5.0 send `Released` at once, so it can
-/// overtake a dial whose first packet was lost.
-const REPLACED_GRACE: Duration = Duration::from_secs(1);
 
 /// Serves the connection until it ends, or until the agent has left it, because the agent shuts down or the pool
 /// released the connection. `address` is the configured address or the name that was dialled.
@@ -159,7 +156,7 @@ async fn run_connection(
         biased;
         never = final_end::enforce(&connection.handle.quic, &context.clock) => match never {},
         never = enforce_denials(context, &handle) => match never {},
-        result = connection.serve(&mut streams, address, new.has_announced_failing) => result,
+        result = connection.serve(&mut streams, address, &new.failing) => result,
         () = context.denials.follow(&handle.quic, &denial_status, || ()) => Ok(()),
     };
 
@@ -228,7 +225,7 @@ impl ProxyConnection<'_> {
         &mut self,
         streams: &mut Tasks,
         address: &str,
-        has_announced_failing: bool,
+        announced_failing: &[ServiceName],
     ) -> Result<(), ControlError> {
         let context = self.context;
         let handle = self.handle.clone();
@@ -253,15 +250,11 @@ impl ProxyConnection<'_> {
         // Whether the proxy has answered `Leaving` with `Released`, after which it sends no more dials.
         let mut released = false;
         let mut is_silent = false;
-        // The end of `REPLACED_GRACE`, while that runs.
-        let mut grace_until = None;
 
-        // Catch up on changes of trust and config since the handshake. The results of the health checks may have
-        // changed too, and proxies up to version 0.5.0 ignore those in the hello. So `Services` must follow, unless all
-        // checks passed then and pass now.
+        // Catch up on changes of trust, config and the results of health checks since the hello.
         self.enforce_trust();
-        self.apply_config(has_announced_failing || !self.owner.failing_services().is_empty())
-            .await?;
+        let has_health_changed = *self.owner.failing_services() != announced_failing;
+        self.apply_config(has_health_changed).await?;
 
         loop {
             self.assert_invariants();
@@ -270,13 +263,12 @@ impl ProxyConnection<'_> {
                 // The connection is replaced, or surplus (the pool has more than it wants). It may stay open for long,
                 // but carries no new dials.
                 context.connections.stop_counting(&handle);
-                grace_until = Some(Instant::now() + REPLACED_GRACE);
             }
 
             // The close normally waits for `Released`, but a dead proxy never sends that. So that it cannot delay the
             // agent's restart, a silent connection may also close once the stopping agent refuses dials.
-            let may_close = (released && grace_until.is_none())
-                || (is_silent && agent_leaves.is_some_and(|leave| !leave.accepts_dials));
+            let may_close =
+                released || (is_silent && agent_leaves.is_some_and(|leave| !leave.accepts_dials));
             tokio::select! {
                 biased;
                 // `streams` has the tasks of the proxy's dials. `quic.streams` tracks the agent's own dials and the
@@ -327,7 +319,6 @@ impl ProxyConnection<'_> {
                         replacement.hand_over(new, lease).await;
                     }
                 }
-                () = sleep_until(grace_until) => grace_until = None,
                 // The state machine has released the connection. `announce_leave` handles that too.
                 Ok(()) = or_pending(self.lease.as_mut().map(|lease| lease.release.changed())), if self.sent_leave.is_none() => {}
                 () = sleep_until(self.sent_leave.and_then(|leave| leave.until)) => return Ok(()),
@@ -563,12 +554,16 @@ impl ProxyConnection<'_> {
             let leave = *context.leaving.borrow();
             let exits =
                 leave.is_some_and(|leave| !leave.accepts_dials) || context.cut.is_cancelled();
-            // Resumable streams cannot continue without this process. `EXITED` reports that, so that their other ends
+            // Resumable streams cannot continue without this process. `Exited` reports that, so that their other ends
             // do not try to resume them.
             let ends_streams =
                 exits && result.is_ok() && self.handle.has_resumable.load(Ordering::Relaxed);
-            let code = if ends_streams { EXITED } else { code.code() };
-            quic.close(code.into(), text.as_bytes());
+            let code = if ends_streams {
+                CloseCode::Exited
+            } else {
+                code
+            };
+            quic.close(code.code().into(), text.as_bytes());
             violation = result.err();
         }
         quic.count_packets(&context.node_metrics);

@@ -24,7 +24,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt as _;
-use mesh_proto::close::{self, ResetCode, StopCode};
+use mesh_proto::close::{CloseCode, ResetCode, StopCode};
 use quinn::{ReadError, VarInt, WriteError};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::runtime::Handle;
@@ -215,7 +215,8 @@ impl TunnelStream {
     #[must_use]
     pub fn is_closed_for_good(&self) -> bool {
         let code = self.send.stream.close_code();
-        code.is_some_and(|code| close::forbids_resumption(code.into_inner()))
+        code.and_then(|code| CloseCode::from_code(code.into_inner().try_into().ok()?))
+            .is_some_and(CloseCode::forbids_resumption)
     }
 
     /// Ends both directions as failed at once. The peer loses the data that it has not read.
@@ -232,7 +233,7 @@ impl TunnelStream {
     /// failure.
     pub async fn break_off(&mut self, code: ResetCode, grace: Duration) {
         if self.send.finished {
-            // The data and its FIN must arrive before the STOP_SENDING below, because peers of earlier versions drop
+            // The data and its FIN must arrive before the STOP_SENDING below, because a peer may drop
             // unread data as soon as the direction on which they send is stopped.
             let _ = timeout(grace, self.send.stopped()).await;
         } else if self.meter().totals().sent_bytes > 0 {

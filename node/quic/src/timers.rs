@@ -24,7 +24,7 @@ pub struct Timers {
 }
 
 impl Timers {
-    /// Makes the connections of `client` request these timers. Earlier versions ignore that.
+    /// Makes the connections of `client` request these timers.
     pub fn request(self, client: &mut ClientConfig, random: &Random) {
         let random = random.clone();
         client.initial_dst_cid_provider(Arc::new(move || self.encode(random.bytes())));

@@ -92,11 +92,9 @@ pub struct SessionState {
 }
 
 impl SessionInfo {
-    /// Whether the session belongs to this user. Sessions of earlier versions report the hash of the certificate.
+    /// Whether the session belongs to this user.
     pub fn has_identity(&self, credentials: &certs::Credentials) -> bool {
-        let leaf = credentials.chain().first();
         self.certificate == fingerprint(credentials)
-            || leaf.is_some_and(|leaf| self.certificate == short_hash(leaf))
     }
 }
 
@@ -104,11 +102,7 @@ impl SessionInfo {
 pub(crate) fn fingerprint(credentials: &certs::Credentials) -> String {
     let mut bytes = credentials.identity().to_string().into_bytes();
     bytes.extend(credentials.authority_keys().flatten());
-    short_hash(&bytes)
-}
-
-fn short_hash(bytes: &[u8]) -> String {
-    sha256(bytes).chars().take(16).collect()
+    sha256(&bytes).chars().take(16).collect()
 }
 
 /// Sends a request to the session with this directory. Returns `None` if it is ending.

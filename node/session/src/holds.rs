@@ -4,7 +4,7 @@
 //! ending its direction, which the kernel also does when it is killed.
 
 use std::ffi::OsString;
-use std::io::{self, ErrorKind};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -158,8 +158,6 @@ pub struct Hold(Lines<BufReader<UnixStream>>);
 pub enum HoldResponse {
     Granted(Hold),
     Ending,
-    /// The session is of an earlier version.
-    Unsupported,
 }
 
 impl Hold {
@@ -169,13 +167,10 @@ impl Hold {
 
     pub async fn request(directory: &Path) -> Result<HoldResponse> {
         control::in_time(directory, async {
-            let mut hold = match control::connect(directory, NAME).await {
-                Ok(stream) => Self::new(stream),
-                Err(error) if error.kind() == ErrorKind::NotFound => {
-                    return HoldResponse::Unsupported;
-                }
-                Err(_) => return HoldResponse::Ending,
+            let Ok(stream) = control::connect(directory, NAME).await else {
+                return HoldResponse::Ending;
             };
+            let mut hold = Self::new(stream);
             match hold.next().await {
                 Some(_) => HoldResponse::Granted(hold),
                 None => HoldResponse::Ending,
@@ -274,7 +269,7 @@ mod tests {
     async fn granted(directory: &Path) -> Hold {
         match Hold::request(directory).await.unwrap() {
             HoldResponse::Granted(hold) => hold,
-            HoldResponse::Ending | HoldResponse::Unsupported => panic!("no hold"),
+            HoldResponse::Ending => panic!("no hold"),
         }
     }
 
@@ -282,7 +277,7 @@ mod tests {
     async fn last_release_ends_the_session() {
         let directory = tempfile::tempdir().unwrap();
         let request = async || Hold::request(directory.path()).await.unwrap();
-        assert!(matches!(request().await, HoldResponse::Unsupported));
+        assert!(matches!(request().await, HoldResponse::Ending));
         let (first, served) = UnixStream::pair().unwrap();
         let mut holds = Holds::new(Some(served));
         holds.listen(directory.path()).unwrap();

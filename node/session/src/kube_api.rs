@@ -19,7 +19,7 @@ use mesh_io::http::executor::TrackedExecutor;
 use mesh_io::net::{self, BoxFuture, Listener, Socket};
 use mesh_quic::random::Random;
 use mesh_user::forward::{ConnectionRelay, Forwarder};
-use mesh_user::spec::{ForwardSpec, Local};
+use mesh_user::spec::Local;
 use tokio::net::TcpListener;
 use tokio::sync::Notify;
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -88,11 +88,7 @@ impl KubeApi {
             executor: TrackedExecutor::new(cut.clone()),
         };
         let serve: ConnectionRelay = Arc::new(move |client| Box::pin(relay.clone().serve(client)));
-        let spec = ForwardSpec {
-            local: Local::Tcp(address),
-            request,
-        };
-        let bound = vec![((listener, Local::Tcp(address)), spec)];
+        let bound = vec![((listener, Local::Tcp(address)), request)];
         let account = Path::new(kube::SERVICE_ACCOUNT);
         Ok(Self {
             service: LocalService {

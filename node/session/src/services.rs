@@ -12,7 +12,7 @@ use mesh_proto::name::ServiceName;
 use mesh_proto::target::Target;
 use mesh_user::Request;
 use mesh_user::forward::{ConnectionRelay, Forwarder};
-use mesh_user::spec::{ForwardSpec, Local};
+use mesh_user::spec::Local;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
@@ -243,17 +243,14 @@ impl LocalServices {
             other => other.context("cannot listen")?,
         };
         let local = listener.local_addr()?;
-        let spec = ForwardSpec {
-            local: Local::Tcp(local),
-            request: Request {
-                agent: self.context.agent.clone(),
-                target: Target::Service(name.clone()),
-            },
+        let request = Request {
+            agent: self.context.agent.clone(),
+            target: Target::Service(name.clone()),
         };
         let outgoing = Outgoing::new(self.context.clone(), service.into());
         let relay: ConnectionRelay =
             Arc::new(move |client| Box::pin(outgoing.clone().relay(client, None)));
-        let bound = vec![((Box::new(listener) as _, Local::Tcp(local)), spec)];
+        let bound = vec![((Box::new(listener) as _, Local::Tcp(local)), request)];
         let forwarder = Forwarder::with_listeners(
             self.context.dialer.clone(),
             bound,

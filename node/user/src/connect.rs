@@ -199,7 +199,7 @@ pub(super) async fn attempt(
 }
 
 /// Opens the control stream. Users send no hello, but any answer proves that the proxy has accepted
-/// the certificate. Older proxies answer that they do not support the stream.
+/// the certificate.
 async fn establish(
     context: &ClientContext,
     connector: &Connector<'_>,

@@ -7,7 +7,7 @@ use std::time::Duration;
 use certs::Credentials;
 use mesh_link::connect::{self, Dialled, Remote};
 use mesh_link::connections::TrackedConnection;
-use mesh_proto::close::{CloseCode, EXITED};
+use mesh_proto::close::CloseCode;
 use mesh_proto::name::NodeName;
 use mesh_proto::refusal::Reason;
 use mesh_proto::wire::{Answer, Refused};
@@ -44,8 +44,8 @@ pub(super) struct UserConnection {
     pub(super) quic: TrackedConnection,
     pub(super) proxy: NodeName,
     pub(super) remote: SocketAddr,
-    /// The proxy announces on the control stream that it is about to leave. Older proxies only refuse dials.
-    /// It is set when the proxy has accepted the user.
+    /// Whether the proxy will announce on the control stream that it is about to leave. One that is leaving already
+    /// refuses that stream. It is set when the proxy has accepted the user.
     announces_leaving: OnceLock<bool>,
     pub(super) dialled: Dialled,
     pub(super) candidate: Remote,
@@ -187,7 +187,8 @@ impl UserConnection {
     /// Closes the connection, and waits until the proxy is notified. If the client `exits`, agents keep none of its streams.
     pub(super) async fn close(&self, exits: bool) {
         if exits {
-            self.quic.close(EXITED.into(), b"the client has ended");
+            self.quic
+                .close(CloseCode::Exited.code().into(), b"the client has ended");
         }
         connect::close(&self.dialled.endpoint, CloseCode::Done, "no longer needed").await;
     }

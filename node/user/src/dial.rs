@@ -97,7 +97,6 @@ impl DialError {
                 error: message,
             },
             DialFailure::Refused(_)
-            | DialFailure::TooOld(_)
             | DialFailure::StreamLimit
             | DialFailure::ApplicationLimit
             | DialFailure::Timeout

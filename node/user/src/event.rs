@@ -73,7 +73,7 @@ pub enum ReplaceReason {
     Isolated,
     /// The client has another certificate.
     NewCertificate,
-    /// A stream could not resume through the proxy, which is too old or does not find the agent.
+    /// A stream could not resume through the proxy, which does not support that or does not find the agent.
     CannotResume,
     /// Another proxy is clearly nearer.
     Nearer,

@@ -1,8 +1,8 @@
 //! Forwards local ports to targets of agents.
 
 mod bind;
-mod range;
 pub mod socks;
+mod start;
 mod udp;
 
 use std::fmt;
@@ -10,7 +10,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mesh_io::net::{BoxFuture, Listener, Network, Socket};
+use mesh_io::net::{BoxFuture, Listener, Socket};
 use mesh_io::tasks::Tasks;
 use mesh_io::throttle::Throttle;
 use mesh_link::gateway;
@@ -20,11 +20,11 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 pub use self::bind::BindError;
+use super::UserDialer;
 use super::dial::{DialError, Request};
 use super::event::Event;
 use super::refusals::RefusalThrottle;
-use super::spec::{ForwardSpec, Local};
-use super::{UserClient, UserDialer};
+use super::spec::Local;
 
 const LOG_TARGET: &str = "node::user::forward";
 
@@ -41,14 +41,15 @@ type BoundListener = (Box<dyn Listener>, Local);
 pub type ConnectionRelay =
     Arc<dyn Fn(Box<dyn Socket>) -> BoxFuture<'static, Result<(), DialError>> + Send + Sync>;
 
-/// An active forward.
+/// A port or a Unix socket of an active forward.
 #[derive(Debug, Clone)]
+#[non_exhaustive]
 pub struct Listening {
     /// The address for local programs. It contains the actual port if port 0 was requested, and names 127.0.0.1 for
     /// [`Local::Localhost`].
     pub local: Local,
-    /// The requested forward.
-    pub spec: ForwardSpec,
+    /// The agent and the target.
+    pub request: Request,
 }
 
 /// Listens on local ports and forwards their connections. Dropping it cuts all connections.
@@ -78,33 +79,11 @@ impl fmt::Debug for Forwarder {
 }
 
 impl Forwarder {
-    /// Starts all forwards. They share the limit of `connections_max` concurrent connections.
-    ///
-    /// # Errors
-    /// Returns a [`BindError`] if any local side cannot be listened on. No forward is active then.
-    pub fn start(
-        client: &UserClient,
-        network: &dyn Network,
-        specs: &[ForwardSpec],
-        connections_max: usize,
-    ) -> Result<Self, BindError> {
-        let mut bound = Vec::new();
-        for spec in specs {
-            bound.push((bind::tcp(network, &spec.local)?, spec.clone()));
-        }
-        let mut forwarder =
-            Self::with_listeners(client.dialer(), Vec::new(), connections_max, None);
-        for (listeners, spec) in bound {
-            forwarder.add_listeners(listeners, spec, Arc::default());
-        }
-        Ok(forwarder)
-    }
-
     /// Starts forwards on listeners that are already bound.
     #[doc(hidden)]
     pub fn with_listeners(
         dialer: UserDialer,
-        bound: Vec<(BoundListener, ForwardSpec)>,
+        bound: Vec<(BoundListener, Request)>,
         connections_max: usize,
         relay: Option<ConnectionRelay>,
     ) -> Self {
@@ -121,8 +100,8 @@ impl Forwarder {
             listening: Vec::new(),
             tasks: Tasks::new("forward"),
         };
-        for ((listener, local), spec) in bound {
-            forwarder.add_listeners((vec![listener], local), spec, Arc::default());
+        for ((listener, local), request) in bound {
+            forwarder.add_listeners((vec![listener], local), request, Arc::default());
         }
         forwarder
     }
@@ -130,22 +109,22 @@ impl Forwarder {
     fn add_listeners(
         &mut self,
         (listeners, local): (Vec<Box<dyn Listener>>, Local),
-        spec: ForwardSpec,
+        request: Request,
         refusals: Arc<Mutex<RefusalThrottle>>,
     ) {
         let forward = Arc::new(Forward {
             context: self.context.clone(),
             local: local.to_string(),
-            remote: ForwardRemote::One(spec.request.clone()),
+            remote: ForwardRemote::One(request.clone()),
             refusals,
         });
         for listener in listeners {
             self.tasks.spawn(forward.clone().run(listener));
         }
-        self.listening.push(Listening { local, spec });
+        self.listening.push(Listening { local, request });
     }
 
-    /// Returns the forwards, in the requested order.
+    /// Returns each port of the forwards, in the requested order.
     #[must_use]
     pub fn listening(&self) -> &[Listening] {
         &self.listening

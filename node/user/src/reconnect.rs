@@ -388,8 +388,8 @@ fn report_loss(context: &ClientContext, connection: &UserConnection, error: &Con
     });
 }
 
-/// Applies the next announcement of the proxy. Cancel safe. It never completes for older proxies, which refuse the
-/// control stream; they refuse dials when they leave.
+/// Applies the next announcement of the proxy. Cancel safe. It never completes if the proxy was leaving already, and has
+/// refused the control stream.
 pub(super) async fn receive_notice(control: &mut FrameStream, connection: &UserConnection) {
     match control.next().await {
         Ok(UserFrame::Draining(_)) => connection.leave(MoveReason::Draining),

@@ -54,7 +54,7 @@ use super::dial::{self, DialError, DialledStream, Purpose, Request, acquire};
 /// A stream to a target, after a successful dial. [`Self::forward`] connects it to a local socket.
 pub enum UserStream {
     /// A stream that ends if its connection or a proxy fails, because this client or a node on the way has turned
-    /// resuming off, or is too old for it.
+    /// resuming off.
     Plain(TunnelStream),
     /// A stream that can continue through another connection or proxy.
     Resumable(Box<AcceptedOffer>),

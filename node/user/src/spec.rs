@@ -1,11 +1,10 @@
 //! Parses forwards, `[BIND:]PORT:AGENT/TARGET` or `unix:/PATH:AGENT/TARGET`, and addresses of proxies.
 
-mod range;
+mod forward;
 
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
-use std::str::FromStr;
 
 use mesh_io::message::shortened;
 use mesh_proto::name::{AgentRef, InvalidName};
@@ -14,7 +13,7 @@ use mesh_proto::target::{
 };
 use mesh_proto::tunnel::{DialAddress, mask_password};
 
-pub use self::range::ForwardRange;
+pub use self::forward::ForwardSpec;
 use super::dial::Request;
 
 /// The default port of proxies.
@@ -77,22 +76,6 @@ impl fmt::Display for Local {
     }
 }
 
-/// A forward from a local address to a target of an agent.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ForwardSpec {
-    /// The address that local programs connect to.
-    pub local: Local,
-    /// The target.
-    pub request: Request,
-}
-
-impl fmt::Display for ForwardSpec {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Request { agent, target } = &self.request;
-        write!(f, "{}:{agent}/{target}", self.local)
-    }
-}
-
 /// An invalid forward or address of a proxy. The text names the invalid part and the remedy.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("`{value}`: {why}")]
@@ -117,16 +100,6 @@ impl InvalidSpec {
     }
 }
 
-impl FromStr for ForwardSpec {
-    type Err = InvalidSpec;
-
-    fn from_str(text: &str) -> Result<Self, InvalidSpec> {
-        let range: ForwardRange = text.parse()?;
-        check_one_stream(text, range.protocol(), range.ports)?;
-        Ok(range.at(0))
-    }
-}
-
 /// Parses the remote side of a connection, `AGENT/TARGET`.
 ///
 /// # Errors
@@ -137,18 +110,14 @@ pub fn remote(text: &str) -> Result<Request, InvalidSpec> {
     }
     let (agent, targets) =
         parse_remote(text, REMOTE_FORM).map_err(|why| InvalidSpec::new(text, why))?;
-    check_one_stream(text, targets.first().protocol, targets.count())?;
+    if targets.first().protocol == IpProtocol::Udp {
+        return Err(InvalidSpec::new(text, NO_UDP));
+    }
+    if targets.count() > 1 {
+        return Err(InvalidSpec::new(text, NO_RANGE));
+    }
     let target = targets.at(0).target;
     Ok(Request { agent, target })
-}
-
-/// Rejects the forms that [`ForwardSpec`] and [`Request`] cannot express.
-fn check_one_stream(text: &str, protocol: IpProtocol, ports: u16) -> Result<(), InvalidSpec> {
-    match (protocol, ports) {
-        (IpProtocol::Tcp, 1) => Ok(()),
-        (IpProtocol::Tcp, _) => Err(InvalidSpec::new(text, NO_RANGE)),
-        (IpProtocol::Udp, _) => Err(InvalidSpec::new(text, NO_UDP)),
-    }
 }
 
 /// Returns whether the text ends in `/udp`, which selects UDP in other tools.
@@ -156,7 +125,7 @@ fn has_udp_suffix(text: &str) -> bool {
     text.ends_with("/udp") && !text.contains("/unix:")
 }
 
-fn parse(text: &str) -> Result<ForwardRange, String> {
+fn parse(text: &str) -> Result<ForwardSpec, String> {
     if text.starts_with("udp:") || has_udp_suffix(text) {
         return Err(UDP_FORM.to_owned());
     }
@@ -191,8 +160,8 @@ fn parse(text: &str) -> Result<ForwardRange, String> {
             UnequalPorts::REMEDY
         )
     })?;
-    Ok(ForwardRange {
-        first,
+    Ok(ForwardSpec {
+        local: first,
         ports,
         agent,
         targets,

@@ -104,7 +104,10 @@ impl RawAgent {
             | Open::Routes(_)
             | Open::Find(_)
             | Open::Admin(_)
-            | Open::ClusterRoutes(_)) => {
+            | Open::ClusterRoutes(_)
+            | Open::Flow(_)
+            | Open::Resume(..)
+            | Open::WithId(_)) => {
                 bail!("the proxy opened {other:?}")
             }
         }

@@ -16,7 +16,7 @@ use mesh_harness::{Result, probe, quic, web};
 use mesh_proto::actor::Actor;
 use mesh_proto::grant::Grant;
 use mesh_proto::wire::{
-    ALPN_USER, Answer, Dial, Open, Opening, Resume, ResumeAnswer, ResumeOffer, ResumeRequest,
+    ALPN_USER, Answer, Dial, Open, Resume, ResumeAnswer, ResumeOffer, ResumeRequest,
 };
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpStream, UdpSocket};
@@ -59,7 +59,7 @@ async fn connect(nodes: &ClusterNodes, user: &str) -> Result<quic::Raw> {
 }
 
 /// Returns the message of a refusal by way of the first proxy.
-async fn refusal(nodes: &ClusterNodes, user: &str, frame: &Opening) -> Result<Option<String>> {
+async fn refusal(nodes: &ClusterNodes, user: &str, frame: &Open) -> Result<Option<String>> {
     let user = connect(nodes, user).await?;
     Ok(match quic::ask(&user.connection, frame).await?.0 {
         Answer::Opened(_) => None,
@@ -91,7 +91,7 @@ async fn the_groups_of_the_certificate_decide_at_both_proxies() -> Result {
     let first = connect(&nodes, "user:bob,group:ops").await?;
     let (answer, mut send, _recv) = quic::ask(
         &first.connection,
-        &Opening::resumable(offer, claim(&echo.rule())?),
+        &Open::resumable(offer, claim(&echo.rule())?),
     )
     .await?;
     let Answer::Opened(opened) = answer else {
@@ -121,9 +121,9 @@ async fn the_groups_of_the_certificate_decide_at_both_proxies() -> Result {
         ("user:bob,group:ops,group:x,sso", None),
     ]) {
         for frame in [
-            Opening::Open(Open::Dial(claim(&echo.rule())?)),
-            Opening::Flow(claim(&udp)?),
-            Opening::Resume(resume(attempt), claim(&echo.rule())?),
+            Open::Dial(claim(&echo.rule())?),
+            Open::Flow(claim(&udp)?),
+            Open::Resume(Box::new(resume(attempt)), claim(&echo.rule())?),
         ] {
             let found = refusal(&nodes, user, &frame).await?;
             let is_expected = match (&found, expected) {
@@ -151,7 +151,7 @@ async fn a_peer_without_grants_refuses_every_user() -> Result {
     let echo = Service::echo().await?;
     let nodes = peers([vec![grant(&["group:ops"], &[], &[])?], Vec::new()]).await?;
     let agent = nodes.agent("a1", 1, &[echo.rule()]).await?;
-    let frame = Opening::Open(Open::Dial(claim(&echo.rule())?));
+    let frame = Open::Dial(claim(&echo.rule())?);
     for user in ["user:bob,group:ops", "user:bob,group:ops,sso"] {
         let why = refusal(&nodes, user, &frame)
             .await?

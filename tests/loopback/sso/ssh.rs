@@ -22,7 +22,7 @@ fn the_ssh_key_lasts_as_long_as_its_login() -> Result {
     sso.fleet
         .write("ssh-ca.key", &SshKey::generate()?.to_text()?)?;
     sso.configure("ssh_ca_file = 'ssh-ca.key'\ndevice = true")?;
-    // Earlier versions send no key.
+    // A request need not have a key.
     let answer = exchange::login(&sso)?;
     assert!(answer.user().is_ok() && answer.body.get("ssh_certificate").is_none());
 

@@ -13,8 +13,7 @@ use mesh_proto::close::CloseCode;
 use mesh_proto::name::NodeName;
 use mesh_proto::refusal::Reason;
 use mesh_proto::wire::{
-    ALPN_AGENT, ALPN_PEER, Answer, Open, OpenControl, OpenRoutes, PeerFrame, PeerHello, Profile,
-    RoutesFrame,
+    ALPN_AGENT, ALPN_PEER, Answer, Open, OpenControl, PeerFrame, PeerHello, Profile,
 };
 use quinn::ConnectionError;
 use rustls::client::ResolvesClientCert;
@@ -103,8 +102,9 @@ async fn refuses_certificates_of_dialers(logs: &Logs, bystander: &Bystander) -> 
     Ok(())
 }
 
-fn hello(name: &NodeName) -> Result<PeerFrame> {
-    Ok(PeerFrame::Hello(PeerHello {
+/// Returns a hello with the tags that each supported version sends.
+fn hello(name: &NodeName) -> Result<PeerHello> {
+    let hello = PeerHello {
         profile: Profile {
             name: name.clone(),
             epoch: 1,
@@ -117,38 +117,33 @@ fn hello(name: &NodeName) -> Result<PeerFrame> {
             ext: Vec::new(),
         },
         ext: Vec::new(),
-    }))
+    };
+    Ok(hello
+        .with_certificate([0; 32])
+        .with_config_digests([[0; 32]; 2])
+        .with_deny_part("", false)
+        .with_access_part("", true))
 }
 
-/// A peer of an earlier version reads routes until their stream ends.
 #[tokio::test]
-async fn routes_end_on_a_replaced_connection() -> Result {
+async fn a_peer_before_0_6_is_refused_with_advice() -> Result {
+    let logs = logs::capture();
     let bystander = Bystander::start().await?;
-    // The proxy leaves the close of a replaced connection to a peer with a lower name.
-    let credentials = bystander.pair.pki.issue(Kind::Proxy, "a9")?;
-    let connect = async || -> Result<_> {
+    let credentials = bystander.pair.pki.issue(Kind::Proxy, "p9")?;
+    for missing in [2, 6, 7, 8, 13] {
+        let mut hello = hello(&"p9".parse()?)?;
+        hello.ext.retain(|(tag, _)| *tag != missing);
         let raw = quic::connect(bystander.quic_addr()?, &credentials, ALPN_PEER).await?;
-        let (mut send, mut recv) = raw.connection.open_bi().await?;
+        let (mut send, _recv) = raw.connection.open_bi().await?;
         quic::write(&mut send, &Open::Control(OpenControl::default())).await?;
-        quic::write(&mut send, &hello(&"a9".parse()?)?).await?;
-        quic::read::<Answer>(&mut recv).await?;
-        Ok((raw, send, recv))
-    };
-    let open = Open::Routes(OpenRoutes {
-        have: None,
-        ext: Vec::new(),
-    });
-    let (first, _send, _recv) = connect().await?;
-    let (_, _confirmations, mut routes) = quic::ask(&first.connection, &open).await?;
-    quic::read::<RoutesFrame>(&mut routes).await?;
-
-    let _second = connect().await?;
-    let ended = async { while quic::read::<RoutesFrame>(&mut routes).await.is_ok() {} };
-    tokio::time::timeout(probe::PATIENCE, ended).await?;
-
-    // A peer that still prefers the first connection is served there.
-    let (_, _confirmations, mut routes) = quic::ask(&first.connection, &open).await?;
-    quic::read::<RoutesFrame>(&mut routes).await.map(drop)
+        quic::write(&mut send, &PeerFrame::Hello(hello)).await?;
+        expect_refusal(&logs, &raw, "upgrade it to 0.6.0 first")
+            .await
+            .with_context(|| format!("without tag {missing}"))?;
+    }
+    ensure!(bystander.pair.proxy.as_proxy()?.peers().is_empty());
+    bystander.stop().await;
+    Ok(())
 }
 
 /// A proxy with a valid certificate is refused if its hello has another name, or if it sends a dial before the hello.
@@ -171,7 +166,7 @@ async fn refuses_messages_of_dialers(logs: &Logs, bystander: &Bystander) -> Resu
         let raw = quic::connect(remote, &credentials, ALPN_PEER).await?;
         let (mut send, _recv) = raw.connection.open_bi().await?;
         quic::write(&mut send, &Open::Control(OpenControl::default())).await?;
-        quic::write(&mut send, &hello(&name)?).await?;
+        quic::write(&mut send, &PeerFrame::Hello(hello(&name)?)).await?;
         expect_refusal(logs, &raw, &expected_text)
             .await
             .context(what)?;
@@ -188,7 +183,7 @@ async fn refuses_messages_of_dialers(logs: &Logs, bystander: &Bystander) -> Resu
     let raw = quic::connect(remote, &credentials, ALPN_PEER).await?;
     let (mut send, mut recv) = raw.connection.open_bi().await?;
     quic::write(&mut send, &Open::Control(OpenControl::default())).await?;
-    quic::write(&mut send, &hello(&"p9".parse()?)?).await?;
+    quic::write(&mut send, &PeerFrame::Hello(hello(&"p9".parse()?)?)).await?;
     quic::read::<Answer>(&mut recv).await?;
     let target = bystander.echo.rule().parse()?;
     let Open::Dial(mut dial) = dial_frame(target, "a1")? else {

@@ -11,7 +11,6 @@ use mesh_harness::Result;
 use mesh_harness::sim::{FIRST_EPOCH, Link, NodeId, World, run};
 use mesh_proto::wire::{Frame as _, FrameHeader, PeerFrame, TakenForDead};
 use node::config::{NodeConfig, ProxyConfig};
-use node::hooks::Hooks;
 use node::proxy::Phase;
 
 use crate::mesh::support::{SECOND, connected_agent_at, is_meshed, mesh, reaches};
@@ -127,18 +126,13 @@ fn proxy_joins_after_any_change_of_its_state_directory() -> Result {
 }
 
 /// Starts three proxies, then restarts the third without its epoch, which is far above the clock.
-async fn restarted_below(
-    world: &mut World,
-    hooks: impl Fn() -> Hooks,
-) -> Result<(Vec<NodeId>, NodeId)> {
+async fn restarted_below(world: &mut World) -> Result<(Vec<NodeId>, NodeId)> {
     let proxies = world
         .start_proxies_with(3, &mut |index, plan| {
             if index == 2 {
                 let dir = plan.config.state_dir.clone().context("no directory")?;
                 fs::create_dir_all(&dir)?;
                 fs::write(dir.join("epoch"), format!("{AHEAD}\n"))?;
-            } else {
-                plan.hooks = hooks();
             }
             Ok(())
         })
@@ -161,7 +155,7 @@ fn proxy_with_a_clock_behind_its_epoch_replaces_its_earlier_start() -> Result {
         "proxy_with_a_clock_behind_its_epoch_replaces_its_earlier_start",
         async |world| {
             world.use_clocks_for_epochs();
-            let (proxies, proxy) = restarted_below(world, Hooks::default).await?;
+            let (proxies, proxy) = restarted_below(world).await?;
             world
                 .within(5 * SECOND, "peers know a later start", |w| {
                     is_superseded(w, proxy)
@@ -187,46 +181,12 @@ fn proxy_with_a_clock_behind_its_epoch_replaces_its_earlier_start() -> Result {
     )
 }
 
-/// Peers of the first release do not report whether the later start still runs.
-#[test]
-fn proxy_replaces_its_earlier_start_among_older_peers() -> Result {
-    let earlier = || Hooks {
-        on_frame: Some(Arc::new(without_state)),
-        ..Hooks::default()
-    };
-    run(
-        "proxy_replaces_its_earlier_start_among_older_peers",
-        async |world| {
-            world.use_clocks_for_epochs();
-            let (proxies, proxy) = restarted_below(world, earlier).await?;
-            joins(world, &proxies, proxy, 10 * SECOND).await?;
-            ensure!(epoch(world, proxy)? == AHEAD + 2);
-            Ok(())
-        },
-    )
-}
-
 fn taken_for_dead(frame: &[u8]) -> Option<TakenForDead> {
     let (header, body) = frame.split_first_chunk()?;
     let header = FrameHeader::decode(*header, body.len()).ok()?;
     match PeerFrame::decode(header, body) {
         Ok(Some(PeerFrame::TakenForDead(taken))) => Some(taken),
         _ => None,
-    }
-}
-
-fn without_state(frame: Vec<u8>) -> Vec<u8> {
-    let Some(taken) = taken_for_dead(&frame) else {
-        return frame;
-    };
-    let mut bytes = Vec::new();
-    let taken = PeerFrame::TakenForDead(TakenForDead {
-        ext: Vec::new(),
-        ..taken
-    });
-    match taken.encode(&mut bytes) {
-        Ok(()) => bytes,
-        Err(_) => frame,
     }
 }
 

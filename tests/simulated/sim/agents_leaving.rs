@@ -12,9 +12,7 @@ use http_body_util::{BodyExt as _, Full};
 use hyper_util::rt::TokioIo;
 use mesh_harness::Result;
 use mesh_harness::sim::{Fleet, HostId, Link, NodeId, Running, Service, World, echoes, run};
-use mesh_proto::wire::{AgentFrame, FRAME_HEADER_BYTES, Frame as _, FrameHeader, Leaving};
 use node::config::{AgentConfig, DuplicateNames, IngressConfig, IngressKind};
-use node::hooks::Hooks;
 use node::proxy::Stream;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::task::JoinHandle;
@@ -61,12 +59,7 @@ impl AgentProcesses {
     }
 
     /// Starts a process of the agent that connects to these proxies only.
-    async fn process(
-        &self,
-        world: &mut World,
-        proxies: &[NodeId],
-        hooks: Hooks,
-    ) -> Result<(NodeId, Running)> {
+    async fn process(&self, world: &mut World, proxies: &[NodeId]) -> Result<(NodeId, Running)> {
         let addresses = proxies.iter().map(|proxy| world.quic_addr(*proxy));
         let addresses: Vec<_> = addresses.map(|address| address.to_string()).collect();
         let count = u32::try_from(proxies.len())?;
@@ -76,7 +69,6 @@ impl AgentProcesses {
                 plan.config = AgentConfig::new(self.credentials.clone(), addresses.clone());
                 plan.config.common.quic = quic;
                 plan.config.connection_count = Some(count);
-                plan.hooks = hooks.clone();
                 plan.allow(&["127.0.0.1:*".into()])
             })
             .await?;
@@ -86,7 +78,7 @@ impl AgentProcesses {
 
     /// As [`AgentProcesses::process`], and connected.
     async fn connected(&self, world: &mut World, proxies: &[NodeId]) -> Result<(NodeId, Running)> {
-        let (agent, echo) = self.process(world, proxies, Hooks::default()).await?;
+        let (agent, echo) = self.process(world, proxies).await?;
         world
             .until("the agent is connected", |w| {
                 w.connections(agent) == proxies.len()
@@ -282,7 +274,7 @@ fn a_refused_duplicate_takes_over_without_a_gap() -> Result {
         let fleet = AgentProcesses::start(world, 2, DuplicateNames::Refuse).await?;
         let proxies = &fleet.proxies;
         let (old, _) = fleet.connected(world, proxies).await?;
-        let (new, new_echo) = fleet.process(world, proxies, Hooks::default()).await?;
+        let (new, new_echo) = fleet.process(world, proxies).await?;
         world.run_for(60 * SECOND).await;
         ensure!(world.connections(new) == 0);
         let running = open_stream(world, proxies[0]).await?;
@@ -349,56 +341,6 @@ fn idle_http_connections_do_not_keep_an_agent() -> Result {
         ensure!(left.await? == 0);
         let took = world.elapsed() - started;
         ensure!(took < 2 * SECOND, "ended after {took:?}");
-        Ok(())
-    })
-}
-
-/// Removes the tag of a `Leaving` frame, which proxies of the previous version skip.
-fn without_tag(bytes: Vec<u8>) -> Vec<u8> {
-    let Some((header, body)) = bytes.split_first_chunk::<FRAME_HEADER_BYTES>() else {
-        return bytes;
-    };
-    let Ok(header) = FrameHeader::decode(*header, body.len()) else {
-        return bytes;
-    };
-    let Ok(Some(AgentFrame::Leaving(leaving))) = AgentFrame::decode(header, body) else {
-        return bytes;
-    };
-    let mut plain = Vec::new();
-    let leaving = Leaving {
-        ext: Vec::new(),
-        ..leaving
-    };
-    AgentFrame::Leaving(leaving).encode(&mut plain).unwrap();
-    plain
-}
-
-/// A proxy that does not know that a leaving agent accepts dials releases the agent at once.
-#[test]
-fn an_agent_leaves_a_proxy_of_the_previous_version() -> Result {
-    let name = "an_agent_leaves_a_proxy_of_the_previous_version";
-    run(name, async |world| {
-        let fleet = AgentProcesses::start(world, 1, DuplicateNames::Newest).await?;
-        let proxies = &fleet.proxies;
-        let hooks = Hooks {
-            on_frame: Some(Arc::new(without_tag)),
-            ..Hooks::default()
-        };
-        let (agent, _) = fleet.process(world, proxies, hooks).await?;
-        world
-            .until("the agent is connected", |w| w.connections(agent) == 1)
-            .await?;
-        let running = open_stream(world, proxies[0]).await?;
-        let left = tokio::spawn(world.leave(agent)?);
-        world.run_for(SECOND).await;
-        let failed = load(world, proxies, &left, 5 * SECOND).await;
-        ensure!(failed.len() > 50, "{} refused", failed.len());
-        let draining = |(_, why): &(Duration, String)| why.contains(": draining: ");
-        ensure!(failed.iter().all(draining), "{failed:?}");
-        echoes(running, b"the end").await?;
-        let started = world.elapsed();
-        ensure!(left.await? == 0);
-        ensure!(world.elapsed() - started < SECOND);
         Ok(())
     })
 }

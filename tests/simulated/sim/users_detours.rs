@@ -159,9 +159,8 @@ fn a_flow_takes_a_detour() -> Result {
         world.reload(agent)?;
         zones.each_link(world, World::cut);
         world.run_for(60 * SECOND).await;
-        let mut ranges = [format!("{}:5353:a-1/udp:{address}", address.ip()).parse()?];
-        let _forwarder =
-            Forwarder::start_ranges(&zones.user.client, &*network, &mut ranges, 1, 60 * SECOND)?;
+        let forwards = [format!("{}:5353:a-1/udp:{address}", address.ip()).parse()?];
+        let _forwarder = Forwarder::start(&zones.user.client, &*network, &forwards, 1)?;
         target.send_to(b"query", (address.ip(), 5353).into());
         let (packet, _) = tokio::time::timeout(10 * SECOND, target.recv_from()).await??;
         ensure!(packet == b"query");

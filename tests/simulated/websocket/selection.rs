@@ -132,7 +132,6 @@ fn a_configured_transport_is_the_only_one() -> Result {
     })
 }
 
-/// Proxies of earlier versions also refuse the TCP connection.
 #[test]
 fn a_refused_websocket_does_not_end_the_udp_attempt() -> Result {
     let name = "a_refused_websocket_does_not_end_the_udp_attempt";

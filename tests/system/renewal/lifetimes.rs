@@ -127,10 +127,8 @@ async fn a_proxy_saves_in_its_state_directory_and_a_pod_finds_the_renewal_in_its
         cluster.proxy_with("proxy.state_dir = 'state'")?,
         cluster.signer()?,
     );
-    let directory = fs::File::open(cluster.fleet.dir())?;
-    directory.lock()?;
-    cluster.bundle(Kind::Proxy, "p1", 12)?;
-    cluster.bundle(Kind::Agent, "a1", 12)?;
+    let _proxy_lock = cluster.locked_bundle(Kind::Proxy, "p1", 12)?;
+    let _agent_lock = cluster.locked_bundle(Kind::Agent, "a1", 12)?;
     let end = now() + 12;
     let _agent = cluster.start("--join a1.join --state-dir secret", RENEWED)?;
     proxy.wait_for_log(RENEWED)?;

@@ -46,18 +46,12 @@ impl Refused {
         received::diagnosis(&self.message).needing_allow_rule(is_marked)
     }
 
-    /// Marks that the sender knows the opening frame, so that [`Reason::Unsupported`] is about a later node.
+    /// Marks that the sender knows the request, which is a flow or a request to resume. Without the mark, version 0.6.0
+    /// takes [`Reason::Unsupported`] to mean that the sender is too old.
     #[must_use]
     pub fn understood(mut self) -> Self {
         ext::set(&mut self.ext, tags::refused::UNDERSTOOD, &[]);
         self
-    }
-
-    /// For an opening frame that released nodes do not know: whether the sender is such a node.
-    #[must_use]
-    pub fn is_by_older_node(&self) -> bool {
-        self.reason == Reason::Unsupported
-            && ext::get(&self.ext, tags::refused::UNDERSTOOD).is_none()
     }
 
     /// Creates a refusal. The message is cleaned as for the wire.

@@ -92,7 +92,6 @@ impl AccessEntry<'_> {
             // Why the stream was cut off before its orderly end, if it was.
             cut = totals.cut,
             resumptions,
-            // Proxies of earlier versions send no trace.
             trace = self.dial.trace.as_ref().map(|trace| tracing::field::display(trace.id())),
             agent_fqdn = %format_args!("{}.{}", self.pool.name, self.pool.cluster),
             address = self.address.as_ref().map(tracing::field::display),

@@ -125,7 +125,6 @@ pub(super) async fn serve(
                 record_refusal(context, dial, request.id, request.attempt);
             }
             report(None, Some(&refused));
-            // `understood` marks that this agent knows requests to resume, unlike an older one that also refuses them.
             return refuse(&mut send, &mut recv, refused.understood()).await;
         }
     };

@@ -23,7 +23,6 @@ pub(super) fn endpoints() -> Endpoints {
     vec![
         (Access::Read, routes!(peers)),
         (Access::Admin, routes!(forget_peer)),
-        (Access::Read, routes!(peers_without_sso)),
         (Access::OwnView, routes!(route)),
         (Access::Read, routes!(sites)),
         (Access::OwnView, routes!(streams)),
@@ -64,15 +63,6 @@ async fn forget_peer(
 )]
 async fn peers(api: Api) -> ApiResult<Json<Vec<Peer>>> {
     Ok(Json(api.proxy()?.peers()))
-}
-
-/// Lists the connected proxies that are too old for single sign-on.
-#[utoipa::path(
-    get, path = "/api/v1/peers/without-sso", tag = "mesh", operation_id = "peers_without_sso",
-    responses((status = 200, description = "Their names, sorted", body = Vec<String>))
-)]
-async fn peers_without_sso(api: Api) -> ApiResult<Json<Vec<String>>> {
-    Ok(Json(api.proxy()?.peers_without_sso()))
 }
 
 /// Lists the proxies that an agent is connected to.

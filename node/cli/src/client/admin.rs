@@ -328,6 +328,9 @@ impl AdminClient {
             let is_unknown_route = status == StatusCode::NOT_FOUND && parsed.is_err();
             let reason = match parsed {
                 Ok(ApiError { error }) => error,
+                Err(_) if is_unknown_route => format!(
+                    "it does not know this request ({status}): check that this is the admin listener of a node, and upgrade that node"
+                ),
                 Err(_) => format!("{status}: {}", String::from_utf8_lossy(&response).trim()),
             };
             return Err(ClientError::Refused {

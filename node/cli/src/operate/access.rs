@@ -7,7 +7,7 @@ use mesh_config::api::admin_api::{AccessList, AccessListQuery, AccessRule};
 use mesh_io::escape;
 
 use super::scope::{missing_text, names};
-use crate::client::admin::{self, AdminArgs, ClientError, with_query};
+use crate::client::admin::{self, AdminArgs, with_query};
 use crate::terminal::error::CliError;
 use crate::terminal::print::{print_while_read, render};
 use crate::terminal::table::{Tone, or_dash, toned_table};
@@ -52,9 +52,7 @@ pub(crate) fn run(args: &AccessArgs) -> Result<(), CliError> {
             site: args.site.clone(),
         };
         let path = with_query("/api/v1/mesh/access-list", &query);
-        let list: AccessList = client.get(&path).await.map_err(|error: ClientError| {
-            error.if_too_old("it is too old to list access: upgrade it, or use `mesh explain --as`")
-        })?;
+        let list: AccessList = client.get(&path).await?;
         print_while_read(&render(&list, args.json, text)?)?;
         Ok(())
     })

@@ -13,7 +13,7 @@ use mesh_proto::diagnosis::received;
 use mesh_proto::target::IpProtocol;
 
 use super::scope::{ScopeArgs, Scoped, indented, missing_text, names};
-use crate::client::admin::{self, AdminArgs, AdminClient, ClientError};
+use crate::client::admin::{self, AdminArgs, AdminClient};
 use crate::terminal::error::CliError;
 use crate::terminal::print::{print, render};
 use crate::terminal::table::millis;
@@ -86,17 +86,6 @@ fn check_access(args: &ExplainArgs, agent: &str, target: &str) -> Result<(), Cli
             .scope
             .fetch(args.json, Box::pin(node), Box::pin(mesh))
             .await;
-        if let Err(ClientError::Refused {
-            url,
-            is_unknown_route: true,
-            ..
-        }) = &response
-            && !args.scope.demands_mesh()
-        {
-            return Err(CliError::Failed(format!(
-                "the node at {url} cannot check grants without a dial: upgrade it, or write a space instead of the slash to dial"
-            )));
-        }
         Ok(response?)
     })?;
     let mesh_text = |mesh: &MeshAccessDecision| {
@@ -106,9 +95,7 @@ fn check_access(args: &ExplainArgs, agent: &str, target: &str) -> Result<(), Cli
     print(&render(&report, args.json, |it| {
         it.text(decision_text, mesh_text)
     })?)?;
-    let (Scoped::Node(decision)
-    | Scoped::OldNode(decision)
-    | Scoped::Mesh(MeshAccessDecision { decision, .. })) = report;
+    let (Scoped::Node(decision) | Scoped::Mesh(MeshAccessDecision { decision, .. })) = report;
     if decision.allowed {
         return Ok(());
     }
@@ -138,9 +125,7 @@ fn dial(args: &ExplainArgs) -> Result<(), CliError> {
             + &peers_text(&mesh.explanation.proxy, &mesh.peer_steps, &mesh.coverage)
     };
     print(&render(&report, args.json, |it| it.text(text, mesh_text))?)?;
-    let (Scoped::Node(explanation)
-    | Scoped::OldNode(explanation)
-    | Scoped::Mesh(MeshExplanation { explanation, .. })) = report;
+    let (Scoped::Node(explanation) | Scoped::Mesh(MeshExplanation { explanation, .. })) = report;
     if explanation.reachable {
         return Ok(());
     }

@@ -37,19 +37,13 @@ pub(super) struct ScopeArgs {
 #[serde(untagged)]
 pub(super) enum Scoped<N, M> {
     Node(N),
-    /// The node is too old to answer for the mesh.
-    OldNode(N),
     Mesh(M),
 }
 
 type Request<'a, T> = LocalBoxFuture<'a, Result<T, ClientError>>;
 
 impl ScopeArgs {
-    pub(super) fn demands_mesh(&self) -> bool {
-        self.scope == Some(Scope::Mesh)
-    }
-
-    /// Sends one of the requests. Without `--scope`, a node that cannot answer for the mesh answers for itself.
+    /// Sends one of the requests. Without `--scope`, an agent answers for itself.
     pub(super) async fn fetch<N, M>(
         &self,
         is_for_script: bool,
@@ -59,29 +53,13 @@ impl ScopeArgs {
         if self.scope.map_or(is_for_script, |it| it == Scope::Node) {
             return node.await.map(Scoped::Node);
         }
-        let mut error = match mesh.await {
-            Ok(report) => return Ok(Scoped::Mesh(report)),
-            Err(error) => error,
-        };
-        if let ClientError::Refused {
-            status: StatusCode::NOT_FOUND,
-            is_unknown_route,
-            reason,
-            ..
-        } = &mut error
-        {
-            match (self.scope, *is_unknown_route) {
-                (None, true) => return node.await.map(Scoped::OldNode),
-                // An agent.
-                (None, false) => return node.await.map(Scoped::Node),
-                (Some(_), true) => {
-                    "it is too old to answer for the whole mesh: upgrade it, or use --scope node"
-                        .clone_into(reason);
-                }
-                (Some(_), false) => {}
-            }
+        match mesh.await {
+            Err(ClientError::Refused {
+                status: StatusCode::NOT_FOUND,
+                ..
+            }) if self.scope.is_none() => node.await.map(Scoped::Node),
+            answer => answer.map(Scoped::Mesh),
         }
-        Err(error)
     }
 }
 
@@ -93,11 +71,6 @@ impl<N, M> Scoped<N, M> {
     ) -> String {
         match self {
             Self::Node(report) => node(report),
-            Self::OldNode(report) => {
-                let note =
-                    "this shows only one proxy, which is too old to answer for the whole mesh";
-                format!("{}{}\n", node(report), Tone::Warning.paint(note))
-            }
             Self::Mesh(report) => mesh(report),
         }
     }
@@ -170,26 +143,5 @@ mod tests {
         let text = missing_text(&coverage);
         assert!(text.contains("p7, p8 is missing, because no\\nok: \\u001b[32m"));
         assert_eq!(indented("a\nok: \x1b[32m", 2), "a\n  ok: \\u001b[32m");
-    }
-
-    #[tokio::test]
-    async fn an_old_node_answers_alone_unless_the_mesh_was_requested() {
-        let fetch = async |scope| {
-            let unknown = ClientError::Refused {
-                url: "u".into(),
-                reason: "404".into(),
-                status: StatusCode::NOT_FOUND,
-                is_unknown_route: true,
-            };
-            let (node, mesh) = (async { Ok(()) }, async { Err::<(), _>(unknown) });
-            let args = ScopeArgs { scope };
-            match args.fetch(false, Box::pin(node), Box::pin(mesh)).await {
-                Ok(report) => report.text(|()| "node\n".into(), |()| "mesh\n".into()),
-                Err(error) => error.to_string(),
-            }
-        };
-        assert!(fetch(None).await.contains("shows only one proxy"));
-        assert!(fetch(Some(Scope::Mesh)).await.contains("use --scope node"));
-        assert_eq!(fetch(Some(Scope::Node)).await, "node\n");
     }
 }

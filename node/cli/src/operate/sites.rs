@@ -12,7 +12,7 @@ use mesh_io::escape;
 
 use super::scope::{ScopeArgs, Scoped, missing_text, names};
 use super::show::{OutputArgs, show_with};
-use crate::client::admin::{AdminArgs, AdminClient, ClientError, with_query};
+use crate::client::admin::{AdminArgs, AdminClient, with_query};
 use crate::terminal::error::CliError;
 use crate::terminal::table::{Tone, or_dash, span, toned_table};
 
@@ -42,8 +42,7 @@ pub(crate) fn run(args: &SitesArgs) -> Result<(), CliError> {
     let fetch = async |client: &AdminClient| {
         let node = Box::pin(client.get::<SiteList>(&node));
         let mesh = Box::pin(client.get::<MeshSites>(&mesh));
-        let report = args.scope.fetch(args.output.json, node, mesh).await;
-        report.map_err(name_old_node)
+        args.scope.fetch(args.output.json, node, mesh).await
     };
     let mut empty = None;
     show_with(
@@ -84,7 +83,7 @@ pub(crate) fn run(args: &SitesArgs) -> Result<(), CliError> {
 /// Returns what the report describes, and its entries for [`text`].
 fn entries(report: &Scoped<SiteList, MeshSites>) -> (&str, Vec<(&SiteEntry, String)>) {
     let mesh = match report {
-        Scoped::Node(list) | Scoped::OldNode(list) => {
+        Scoped::Node(list) => {
             let entries = list.sites.iter().chain(&list.ports);
             return (&list.proxy, entries.map(|it| (it, String::new())).collect());
         }
@@ -105,10 +104,6 @@ fn entries(report: &Scoped<SiteList, MeshSites>) -> (&str, Vec<(&SiteEntry, Stri
         (false, false) => "the part of the mesh that has answered",
     };
     (owner, entries.collect())
-}
-
-fn name_old_node(error: ClientError) -> ClientError {
-    error.if_too_old("it is too old to list its sites: upgrade it, or run `mesh config show` on the proxy's host")
 }
 
 /// Each entry has the names of its proxies, which are empty for a single proxy.
@@ -272,19 +267,5 @@ mod tests {
         assert_eq!(text.lines().count(), ERRORS_MAX + 1, "{text}");
         assert!(text.contains("s7.test failed") && !text.contains('\u{1b}'));
         assert!(text.ends_with("2 more orders failed, which --json lists\n"));
-    }
-
-    #[test]
-    fn a_node_without_the_route_is_called_too_old() {
-        let [old, refusing] = [true, false].map(|is_unknown_route| {
-            let error = ClientError::Refused {
-                url: "http://127.0.0.1:7480".into(),
-                reason: "no".into(),
-                status: http::StatusCode::NOT_FOUND,
-                is_unknown_route,
-            };
-            name_old_node(error).to_string()
-        });
-        assert!(old.contains("too old") && !refusing.contains("too old"));
     }
 }

@@ -95,12 +95,9 @@ pub fn status(args: &StatusArgs) -> Result<(), CliError> {
         let node = Box::pin(client.get::<Status>("/api/v1/status"));
         let mesh = Box::pin(client.get::<MeshStatus>("/api/v1/mesh/status"));
         let is_for_script = args.check || args.output.json;
-        let report = match args.scope.fetch(is_for_script, node, mesh).await? {
-            Scoped::OldNode(status) if status.proxy.is_none() => Scoped::Node(status),
-            report @ (Scoped::Node(_) | Scoped::OldNode(_) | Scoped::Mesh(_)) => report,
-        };
+        let report = args.scope.fetch(is_for_script, node, mesh).await?;
         failure = match &report {
-            Scoped::Node(status) | Scoped::OldNode(status) => problem_count(status.problems.len())
+            Scoped::Node(status) => problem_count(status.problems.len())
                 .map(|count| format!("the node reports {count}")),
             Scoped::Mesh(mesh) => whole_mesh::failure(mesh),
         };

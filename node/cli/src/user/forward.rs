@@ -18,7 +18,7 @@ use mesh_os::shell::Shell;
 use mesh_proto::flow::{IDLE_TIMEOUT, IDLE_TIMEOUT_RANGE};
 use mesh_proto::resume::ORIGIN_TIMEOUT;
 use mesh_user::forward::Forwarder;
-use mesh_user::spec::{self, ForwardRange, Local};
+use mesh_user::spec::{self, ForwardSpec, Local};
 use mesh_user::{StartError, UserClient, UserConfig};
 
 use self::output::Output;
@@ -148,7 +148,7 @@ fn start_client(
 async fn serve(
     config: UserConfig,
     identity: &UserIdentity,
-    mut forwards: Vec<ForwardRange>,
+    mut forwards: Vec<ForwardSpec>,
     args: &ForwardArgs,
     output: &Output,
 ) -> Result<(), CliError> {
@@ -159,7 +159,7 @@ async fn serve(
     let printer = output.printer();
     let mut following = identity.follow(client.dialer(), move |notice| printer.notice(notice));
     let renewal = identity.renew(client.dialer());
-    let mut forwarder = Forwarder::start_ranges(
+    let mut forwarder = Forwarder::start_with_idle_timeout(
         &client,
         &SystemNetwork,
         &mut forwards,
@@ -169,8 +169,8 @@ async fn serve(
     .map_err(|error| CliError::Failed(error.to_string()))?;
     let printer = output.printer();
     for range in &forwards {
-        if range.first.is_exposed() {
-            printer.exposed(&range.first, &range.local_side());
+        if range.local.is_exposed() {
+            printer.exposed(&range.local, &range.local_side());
         }
     }
     let socks_ports = args.socks.listen(&mut forwarder, &printer)?;
@@ -248,11 +248,11 @@ fn idle_timeout(text: &str) -> Result<Duration, &'static str> {
 }
 
 /// Raises the limit of open files for the ports and their connections. Fails if it is too low for the ports.
-fn reserve_files(forwards: &[ForwardRange], connections_max: u32) -> Result<(), CliError> {
+fn reserve_files(forwards: &[ForwardSpec], connections_max: u32) -> Result<(), CliError> {
     let ports: u64 = forwards.iter().map(|range| u64::from(range.ports)).sum();
     let on_both_addresses = forwards
         .iter()
-        .filter(|range| matches!(range.first, Local::Localhost(_)));
+        .filter(|range| matches!(range.local, Local::Localhost(_)));
     let sockets = ports
         + on_both_addresses
             .map(|range| u64::from(range.ports))

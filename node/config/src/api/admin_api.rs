@@ -70,10 +70,10 @@ built_from! {
         pub state_seconds: Option<f64>,
         /// The time since the node started.
         pub uptime_seconds: f64,
-        /// How often the node has accepted its config, including at its start. Version 0.4.0 does not report it.
+        /// How often the node has accepted its config, including at its start.
         #[serde(skip_serializing_if = "Option::is_none", default)]
         pub config_loads: Option<u64>,
-        /// The digest of the config in force, which `mesh config check` also prints. Embedded nodes and versions up to
+        /// The digest of the config in force, which `mesh config check` also prints. Embedded nodes and version
         /// 0.6.0 do not report it.
         #[serde(skip_serializing_if = "Option::is_none", default)]
         pub config_digest: Option<String>,
@@ -265,7 +265,7 @@ built_from! {
         /// The last connection attempt that failed.
         pub last_error: Option<PeerFailure>,
         /// The parts of the config in which a connected peer of the same group differs from this proxy: `grants`,
-        /// `sites`. Peers of version 0.2.0 and earlier are not compared.
+        /// `sites`.
         #[serde(skip_serializing_if = "Vec::is_empty", default)]
         pub config_differs: Vec<String>,
     }

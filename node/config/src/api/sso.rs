@@ -31,7 +31,7 @@ pub const PATH: &str = "/.well-known/mesh";
 pub const START_PATH: &str = "/start";
 pub const FINISH_PATH: &str = "/finish";
 
-/// A path of its own, because a signer of version 0.4.0 would ignore a field, and issue a certificate.
+/// Tests a login, and issues no certificate.
 pub const TEST_PATH: &str = "/test";
 
 /// The path of `service:renew` at which a proxy requests the name for an address.

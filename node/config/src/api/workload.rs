@@ -94,15 +94,14 @@ pub struct Workload {
     pub variables: BTreeMap<String, String>,
     /// The variables, objects and paths that the user does not get, each with the reason.
     pub withheld: BTreeMap<String, String>,
-    /// The keys of `withheld` that are secrets. Agents of version 0.4.0 do not report them.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub withheld_secrets: Option<Vec<String>>,
+    /// The keys of `withheld` that are secrets.
+    #[serde(default)]
+    pub withheld_secrets: Vec<String>,
     pub files: Vec<PathBuf>,
     /// The files of a pod. They are not in `files`, because a session fails if it cannot create one of those.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub file_versions: BTreeMap<PathBuf, FileVersion>,
-    /// Further entries for `file_versions`, in the directory of the service account. For them, a session of version
-    /// 0.2.0 would replace `/run`.
+    /// Further entries for `file_versions`, in the directory of the service account.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub account_files: BTreeMap<PathBuf, FileVersion>,
     /// The directories whose files in `file_versions` change together.
@@ -229,7 +228,7 @@ pub struct ReverseQuery {
     pub copy: bool,
     #[serde(default)]
     pub expose: bool,
-    /// Not a part of the rule. Left out unless set, because version 0.2.0 rejects it.
+    /// Not a part of the rule. Left out unless set, because taps of earlier versions stay in pods, and reject it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub close_earlier: bool,
 }

@@ -271,9 +271,10 @@ impl CredentialsProblem {
                 path,
                 expected,
                 why,
+                mistake,
             } => {
                 const SWAPPED: &str = "are `cert` and `key` swapped?";
-                let (why, remedy) = match error.pem_mistake() {
+                let (why, remedy) = match mistake {
                     Some(PemMistake::CutOff) => (why.as_str(), "copy the whole file again"),
                     Some(PemMistake::FoundKey) => (", but a private key", SWAPPED),
                     Some(PemMistake::FoundCertificate) => (", but a certificate", SWAPPED),

@@ -148,14 +148,12 @@ pub(super) fn read(
         let mut places = Path::new(name).ancestors().filter_map(Path::to_str);
         secrets.contains_key(*name) || places.any(|it| discovered.pod.of_secrets.contains(it))
     };
-    document.withheld_secrets = Some(
-        document
-            .withheld
-            .keys()
-            .filter(is_secret)
-            .cloned()
-            .collect(),
-    );
+    document.withheld_secrets = document
+        .withheld
+        .keys()
+        .filter(is_secret)
+        .cloned()
+        .collect();
     check_size(
         document
             .variables

@@ -19,10 +19,21 @@ use super::driver::ServerConfigs;
 
 /// An endpoint could not be created.
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum EndpointError {
-    /// The socket of a proxy.
-    #[error("cannot listen for {}: {error}", listener_name(*address, error))]
+    /// The UDP socket of a proxy.
+    #[error("cannot listen for QUIC on udp {address} (quic.listen): {error}")]
     Bind {
+        /// The requested address.
+        address: SocketAddr,
+        /// The cause.
+        error: io::Error,
+    },
+    /// The TCP socket of a proxy.
+    #[error(
+        "cannot listen for WebSocket connections on tcp {address} (quic.websocket_listen): {error}"
+    )]
+    WebSocketBind {
         /// The requested address.
         address: SocketAddr,
         /// The cause.
@@ -42,30 +53,6 @@ pub enum EndpointError {
         "the TLS provider lacks TLS13_AES_128_GCM_SHA256, which QUIC needs (RFC 9001, section 5)"
     )]
     NoInitialCipherSuite,
-}
-
-/// Marks the cause of [`EndpointError::Bind`] as one of the TCP port. A new variant would break exhaustive matches.
-#[derive(Debug, thiserror::Error)]
-#[error(transparent)]
-struct WebSocketBindError(io::Error);
-
-impl EndpointError {
-    #[doc(hidden)]
-    pub fn websocket_bind(address: SocketAddr, error: io::Error) -> Self {
-        let error = io::Error::new(error.kind(), WebSocketBindError(error));
-        Self::Bind { address, error }
-    }
-}
-
-fn listener_name(address: SocketAddr, error: &io::Error) -> String {
-    if error
-        .get_ref()
-        .is_some_and(|cause| cause.is::<WebSocketBindError>())
-    {
-        format!("WebSocket connections on tcp {address} (quic.websocket_listen)")
-    } else {
-        format!("QUIC on udp {address} (quic.listen)")
-    }
 }
 
 /// A bound endpoint.

@@ -215,11 +215,6 @@ fn claim(
     replace(&path, text.as_bytes())
 }
 
-/// Whether a proxy has used this directory. A running proxy holds the lock of the directory itself.
-pub(crate) fn is_state_dir(path: &Path) -> bool {
-    path.join(LOCK).exists()
-}
-
 /// Locks that keep other processes out of the directory.
 #[derive(Debug, Default)]
 struct Locks {

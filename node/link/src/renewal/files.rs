@@ -14,7 +14,7 @@ use mesh_os::fs::{Lock, canonicalize, create_private_dir_all, try_lock};
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
 
-use crate::quic::state_dir::{is_state_dir, write_private};
+use crate::quic::state_dir::write_private;
 
 const LOCK_ATTEMPTS_MAX: u32 = 50;
 const LOCK_RETRY: Duration = Duration::from_millis(100);
@@ -38,9 +38,7 @@ pub async fn save(
         }
         tokio::time::sleep(LOCK_RETRY).await;
     }
-    Err(io::Error::other(
-        "another process has locked it or its directory",
-    ))
+    Err(io::Error::other("another process has locked it"))
 }
 
 fn write(
@@ -48,7 +46,7 @@ fn write(
     renewed: &Renewed,
     replaced: &ReplacedCertificates,
 ) -> io::Result<bool> {
-    let _locks = match files {
+    let _lock = match files {
         CredentialFiles::State(_) => None,
         CredentialFiles::Join(_) | CredentialFiles::Separate { .. } => {
             Some(lock_files(files.cert())?)
@@ -159,15 +157,8 @@ fn has_ended(path: &Path, renewed: &Renewed) -> bool {
 /// certificate of the other.
 ///
 /// The certificate is replaced last, so a process that locks its previous or its new file finds a complete pair.
-fn lock_files(cert: &Path) -> io::Result<(Lock, Option<Lock>)> {
-    let directory = canonicalize(cert)?.with_file_name("");
-    // Earlier versions lock only the directory. They never write to the state directory of a running proxy.
-    let directory = (!is_state_dir(&directory)).then(|| lock(&directory));
-    Ok((lock(cert)?, directory.transpose()?))
-}
-
-fn lock(path: &Path) -> io::Result<Lock> {
-    try_lock(path)?.ok_or_else(|| io::ErrorKind::WouldBlock.into())
+fn lock_files(cert: &Path) -> io::Result<Lock> {
+    try_lock(cert)?.ok_or_else(|| io::ErrorKind::WouldBlock.into())
 }
 
 #[cfg(test)]

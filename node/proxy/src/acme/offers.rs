@@ -11,13 +11,14 @@ use mesh_proto::wire::acme::{
 use tokio::time::Instant;
 
 use super::Acme;
-use super::schedule::{EARLY_FAILURES, NameState};
+use super::schedule::NameState;
 use super::state::{SiteCertificate, WaitFile};
 
 /// Longer than any attempt to order, so that it ends only the claim of a proxy whose disk or order hangs.
 const CLAIM_TIMEOUT: Duration = Duration::from_secs(360);
 
-/// The tag in an [`AcmeQuery`] whose sender retries the first failed validations early.
+/// The tag in an [`AcmeQuery`] whose sender retries the first failed validations early. Without it, version 0.6.0
+/// omits those from its report.
 pub(super) const RETRIES_EARLY: u16 = 1;
 
 /// The tag in an [`AcmeQuery`] whose sender is about to order a new name on demand. One proxy at a time does that,
@@ -185,10 +186,6 @@ impl Acme {
                     answer.set_failed_challenges(*count);
                 }
                 report.is_claimed |= is_claimed;
-                // Version 0.3.0 doubles its wait of an hour for each failure.
-                if !has_tag(RETRIES_EARLY) {
-                    report.failures = report.failures.saturating_sub(EARLY_FAILURES);
-                }
                 vec![report]
             }
             AcmeSubject::Announcement => {
@@ -273,34 +270,6 @@ mod tests {
                 expected,
                 "{query:?}"
             );
-        }
-    }
-
-    #[tokio::test]
-    async fn early_failures_do_not_lengthen_the_waits_of_version_0_3() {
-        let (acme, peer) = (Acme::new(), "p1".parse::<NodeName>().unwrap());
-        acme.loaded.cancel();
-        acme.wanted.replace(WantedCertificates {
-            is_shared: true,
-            ..WantedCertificates::default()
-        });
-        for (failures, retries_early, expected) in [(2, true, 2), (2, false, 0), (5, false, 2)] {
-            let mut known = NameState {
-                peer_failures: failures - 1,
-                linked_peers: vec![peer.clone()],
-                ..NameState::default()
-            };
-            known.record_failure("ca", &AcmeFailure::validation(None), 0);
-            let names = BTreeMap::from([("a".to_owned(), known)]);
-            acme.offers
-                .replace(CertificateOffers::default().updated(&names));
-            let query = AcmeQuery {
-                directory: "ca".into(),
-                subject: AcmeSubject::Name("a".into()),
-                ext: Vec::from_iter(retries_early.then(|| (RETRIES_EARLY, Vec::new()))),
-            };
-            let report = acme.report(&peer, &query, || 0).await.unwrap();
-            assert_eq!(report.names[0].failures, expected);
         }
     }
 

@@ -190,7 +190,7 @@ fn is_needed(
         && turns::supersedes(offered, pending, directory, now)
 }
 
-/// Returns `None` if the peer does not answer, is too old, or does not share its keys.
+/// Returns `None` if the peer does not answer, or does not share its keys.
 async fn query(
     context: &AcmeContext,
     link: &PeerLink,

@@ -46,7 +46,10 @@ pub(crate) async fn serve(
     };
     match (agent.node(), open) {
         // The certificate decides the principal; the one in the frame is ignored.
-        (Some(agent), Open::Dial(dial)) => {
+        (
+            Some(agent),
+            Open::Dial(dial) | Open::Flow(dial) | Open::Resume(_, dial) | Open::WithId(dial),
+        ) => {
             inbound
                 .dial(dial, Principal::Agent(agent).into(), SearchScope::Mesh)
                 .await;

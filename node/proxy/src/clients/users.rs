@@ -154,22 +154,21 @@ impl UserServer {
         };
         if let Some(message) = self.expiry_message(&user) {
             let principal = user.actor.principal.clone();
-            let Open::Dial(dial) = open else {
+            let Some(dial) = open.into_dial() else {
                 return inbound.refuse(Reason::NotAllowed, &message).await;
             };
             return Box::pin(inbound.refuse_dial(dial, principal, &message)).await;
         }
         match open {
-            // The user repeats it at another proxy, so the target would get two connections.
-            Open::Dial(dial)
-                if dial.has_head_start()
-                    && self.lifecycle.sends_users_away(self.lifecycle.phase()) =>
-            {
-                let refused = Refused::new(Reason::Draining, LEAVING);
-                inbound.refuse_with(refused.by_leaving_proxy()).await;
-            }
-            // The certificate decides the principal and its groups; those in the frame are ignored.
-            Open::Dial(dial) => {
+            Open::Dial(dial) | Open::Flow(dial) | Open::Resume(_, dial) | Open::WithId(dial) => {
+                // The user repeats it at another proxy, so the target would get two connections.
+                if dial.has_head_start() && self.lifecycle.sends_users_away(self.lifecycle.phase())
+                {
+                    let refused = Refused::new(Reason::Draining, LEAVING);
+                    return inbound.refuse_with(refused.by_leaving_proxy()).await;
+                }
+
+                // The certificate decides the principal and its groups; those in the frame are ignored.
                 let end = user.not_after.filter(|_| kube::is_target(&dial.target));
                 tokio::select! {
                     biased;

@@ -1,7 +1,7 @@
 //! The reasons for which connections of agents end.
 
 use mesh_link::quic::{CloseReason, ConnectionError};
-use mesh_proto::close::{CloseCode, EXITED};
+use mesh_proto::close::CloseCode;
 use mesh_proto::labels;
 
 labels! {
@@ -32,12 +32,8 @@ labels! {
 
 impl DisconnectReason {
     pub(crate) fn of(error: &ConnectionError) -> Self {
-        if matches!(error, ConnectionError::ApplicationClosed(close) if close.error_code == EXITED.into())
-        {
-            return Self::Left;
-        }
         match CloseReason::of(error) {
-            CloseReason::Peer(Some(CloseCode::Left)) => Self::Left,
+            CloseReason::Peer(Some(CloseCode::Left | CloseCode::Exited)) => Self::Left,
             CloseReason::Peer(_) | CloseReason::Refused | CloseReason::AbortedByPeer(_) => {
                 Self::ClosedByAgent
             }

@@ -114,7 +114,7 @@ impl Drop for CloneGuard {
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Process {
     pub(crate) instance: [u8; 16],
-    /// `None` until the peer that holds the process has reported its address, which version 0.3.0 never does.
+    /// `None` until the peer that holds the process has reported its address.
     pub(crate) address: Option<SocketAddr>,
     /// The peer that holds the process. `None` if it is connected here.
     peer: Option<NodeName>,

@@ -68,14 +68,12 @@ impl PeerDenials {
     }
 }
 
-/// What the hello of a peer reports of its deny list and its access rules.
+/// What the hello of a peer reports of its deny list and its shared config.
 #[derive(Clone, Copy)]
 pub(crate) struct AnnouncedLists {
     pub(crate) denial_status: Option<DenialStatus>,
     /// The lines of a deny list follow the hello.
     pub(crate) has_deny_lines: bool,
-    /// The peer sends and reads an [`AccessSummary`].
-    pub(crate) compares_access: bool,
     /// The peer will send a [`SnapshotReport`].
     pub(crate) shares_config: bool,
 }
@@ -99,15 +97,13 @@ pub(crate) struct PeerLink {
     /// The certificates of the handshake, if this proxy has dialled the connection.
     pub(crate) dialled: Option<HandshakeCertificates>,
     pub(crate) denials: PeerDenials,
-    /// The digests of the peer's grants and of its sites, in this order. Earlier versions report none.
-    config_digests: Mutex<Option<[Digest; 2]>>,
+    /// The digests of the peer's grants and of its sites, in this order.
+    config_digests: Mutex<[Digest; 2]>,
     /// The summary of the peer's access rules. `None` until the first one has arrived.
     access: Mutex<Option<Arc<AccessSummary>>>,
     /// The peer's report of its last snapshot of the shared config: see `peers/snapshots.rs`. `None` while a report
     /// that the hello has announced has not arrived.
     snapshot_report: Mutex<Option<Arc<SnapshotReport>>>,
-    /// The peer is too old for the certificates of single sign-on.
-    rejects_sso: AtomicBool,
     /// Whether the proxy with the lower name has dialled the connection. Both sides compute the same value, so they
     /// choose the same of two otherwise equal connections without further messages.
     by_lower_name: bool,
@@ -134,25 +130,15 @@ impl PeerLink {
 
     /// Records the digests of the peer's grants and sites. A frame without them reports no change.
     pub(crate) fn record_config_digests(&self, digests: Option<[Digest; 2]>) {
-        if digests.is_some() {
+        if let Some(digests) = digests {
             *self.config_digests.lock() = digests;
         }
     }
 
-    /// Records whether the peer accepts the certificates of single sign-on, so that reports can name the peers that do
-    /// not.
-    pub(crate) fn record_sso(&self, accepts_sso: bool) {
-        self.rejects_sso.store(!accepts_sso, Ordering::Relaxed);
-    }
-
-    pub(crate) fn rejects_sso(&self) -> bool {
-        self.rejects_sso.load(Ordering::Relaxed)
-    }
-
     /// Returns the parts of the config for which the peer reports other digests than `own`, which are this proxy's
-    /// digests of its grants and sites. A peer that reports none has no differences.
+    /// digests of its grants and sites.
     pub(crate) fn config_differences(&self, own: [Digest; 2]) -> Vec<String> {
-        let [grants, sites] = self.config_digests.lock().unwrap_or(own);
+        let [grants, sites] = *self.config_digests.lock();
         let [own_grants, own_sites] = own;
         [
             ("grants", grants != own_grants),
@@ -225,6 +211,7 @@ impl PeerLinks {
         connection: Connection,
         dialled: Option<HandshakeCertificates>,
         lists: AnnouncedLists,
+        config_digests: [Digest; 2],
     ) -> LinkGuard<'a> {
         let link = Arc::new(PeerLink {
             // True if this proxy has dialled and has the lower name, or if the peer has dialled and has the lower name.
@@ -239,8 +226,7 @@ impl PeerLinks {
             access: Mutex::default(),
             // A peer that will send no report gets an empty one, because `None` means that a report is awaited.
             snapshot_report: Mutex::new((!lists.shares_config).then(Arc::default)),
-            config_digests: Mutex::default(),
-            rejects_sso: AtomicBool::new(false),
+            config_digests: Mutex::new(config_digests),
             name,
             epoch,
             connection: TrackedConnection::new(connection),

@@ -24,7 +24,7 @@ use mesh_proto::name::{Cluster, NodeName};
 use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
 use mesh_proto::target::IpProtocol;
-use mesh_proto::wire::{DialKind, Open};
+use mesh_proto::wire::DialKind;
 use rustls_pki_types::CertificateDer;
 
 use super::accept::QuicAcceptor;
@@ -182,7 +182,7 @@ impl QuicAcceptor {
             return;
         };
 
-        if let Open::Dial(dial) = open
+        if let Some(dial) = open.into_dial()
             && inbound.kind == DialKind::New(IpProtocol::Tcp)
             && router.is_signer(&dial.agent, &dial.target)
         {

@@ -121,7 +121,7 @@ impl WebSocketServer {
             return Ok(());
         };
         if self.settings.config().transport.websocket_listen != WebSocketListen::SameAsQuic {
-            return Err(EndpointError::websocket_bind(address, error));
+            return Err(EndpointError::WebSocketBind { address, error });
         }
         self.port.warn_unbound(&error);
         Ok(())

@@ -89,8 +89,8 @@ impl Peers {
 
         // Access rules are compared only within one group (a deployment) and generation (a rollout), because those of
         // other deployments and other rollouts may differ on purpose.
-        let compares_access = reported.lists.compares_access
-            && (&peer.group, peer.generation) == (&sent_profile.group, sent_profile.generation);
+        let compares_access =
+            (&peer.group, peer.generation) == (&sent_profile.group, sent_profile.generation);
 
         let dead = watch::Sender::new(None);
         // Subscribed before the first change, because a new receiver counts the current value as seen.
@@ -111,11 +111,10 @@ impl Peers {
             connection.clone(),
             dialled,
             reported.lists,
+            reported.config,
         );
         // If the peer has renewed its certificate since the handshake, this marks a dialled connection for replacement.
-        guard.link.check_reported(reported.certificate);
-        guard.link.record_config_digests(reported.config);
-        guard.link.record_sso(reported.accepts_sso);
+        guard.link.check_reported(Some(reported.certificate));
         tracing::info!(target: LOG_TARGET, peer = %name, epoch, remote = %connection.remote_address(), "connected to a peer");
         // The list of denied identities may have changed since the hello. Later changes find this connection among the
         // links.

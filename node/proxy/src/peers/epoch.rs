@@ -48,11 +48,10 @@ impl Peers {
             Ordering::Equal => None,
             // The report is about a start with a higher epoch. `replaced_by` returns an epoch above it if that start
             // has ended. Until a peer has accepted this proxy, it also does so if the clock shows that the higher epoch
-            // is wrong, or belongs to an earlier start.
+            // belongs to an earlier start.
             Ordering::Greater => later.replaced_by(Receiver {
                 is_accepted: membership.is_accepted(),
                 started,
-                now: self.env.clock.unix_seconds(),
             }),
         };
         match new_epoch {

@@ -42,6 +42,8 @@ pub(crate) enum PeerError {
         claimed: NodeName,
         certified: NodeName,
     },
+    #[error("it runs a release before 0.6.0: upgrade it to 0.6.0 first, and then to this release")]
+    TooOld,
     #[error("it is this proxy itself")]
     Itself,
     /// The other side only tests its certificate and the path, and sends no hello.
@@ -204,17 +206,38 @@ pub(super) struct OwnDigests {
     pub(super) shares_config: bool,
 }
 
-/// The digests and the abilities in the hello of a peer. Earlier versions of the program omit them, which leaves the
-/// fields `None` or `false`.
+/// The digests and the announcements in the hello of a peer.
 pub(super) struct PeerDigests {
     /// The peer's current certificate. If it differs from that of the handshake, the dialer replaces the connection.
-    pub(super) certificate: Option<Fingerprint>,
+    pub(super) certificate: Fingerprint,
     /// Which lists and reports will follow on the control stream.
     pub(super) lists: AnnouncedLists,
     /// The digests of the grants and of the sites, in this order.
-    pub(super) config: Option<[Digest; 2]>,
-    /// Whether the peer's version accepts the certificates of single sign-on.
-    pub(super) accepts_sso: bool,
+    pub(super) config: [Digest; 2],
+}
+
+impl PeerDigests {
+    /// Returns `None` if the hello lacks a tag that version 0.6.0 and all later ones send.
+    ///
+    /// The tags that are sent only for 0.6.0 are not required, so that the next version can omit them.
+    fn of(hello: &PeerHello) -> Option<Self> {
+        hello.access_part()?;
+        let denial_status = hello.denial_status();
+        let has_deny_lines = match denial_status {
+            Some(_) => false,
+            // The part in a hello has no lines. Its flag shows whether more parts follow.
+            None => hello.deny_part()?.1,
+        };
+        Some(Self {
+            certificate: hello.certificate()?,
+            lists: AnnouncedLists {
+                denial_status,
+                has_deny_lines,
+                shares_config: hello.snapshot_report().is_some(),
+            },
+            config: hello.config_digests()?,
+        })
+    }
 }
 
 impl Peers {
@@ -314,8 +337,8 @@ impl Peers {
         transport::admit(connection, quic, quic.streams_max);
     }
 
-    /// Reads the peer's hello. Fails if the peer is denied, if the name in the hello is not that of the certificate, or
-    /// if it is this proxy's own name.
+    /// Reads the peer's hello. Fails if the peer is denied, if the name in the hello is not that of the certificate, if
+    /// it is this proxy's own name, or if the peer is too old.
     async fn read_hello(
         &self,
         connection: &Connection,
@@ -324,19 +347,7 @@ impl Peers {
         let PeerFrame::Hello(hello) = control.next().await? else {
             return Err(PeerError::Protocol("its first message is not a hello"));
         };
-        let digests = PeerDigests {
-            certificate: hello.certificate(),
-            lists: AnnouncedLists {
-                denial_status: hello.denial_status(),
-                // The part in a hello has no lines. Its flag shows whether more parts follow.
-                has_deny_lines: matches!(hello.deny_part(), Some((_, true))),
-                compares_access: hello.access_part().is_some(),
-                shares_config: hello.snapshot_report().is_some(),
-            },
-            config: hello.config_digests(),
-            accepts_sso: hello.accepts_sso(),
-        };
-
+        let digests = PeerDigests::of(&hello);
         let profile = hello.profile;
         // After its hello, a newer peer may send any number of optional frames that this version does not know.
         control.reader.skip_without_limit();
@@ -366,7 +377,7 @@ impl Peers {
                 PeerError::SameName(profile.name)
             });
         }
-        Ok((profile, digests))
+        Ok((profile, digests.ok_or(PeerError::TooOld)?))
     }
 }
 
@@ -385,5 +396,6 @@ fn hello(profile: Profile, digests: OwnDigests) -> PeerFrame {
     if digests.shares_config {
         hello = hello.with_snapshot_report(&[]);
     }
+    // Without the flag, version 0.6.0 reports this proxy as too old for single sign-on.
     PeerFrame::Hello(hello.with_config_digests(digests.config).accepting_sso())
 }

@@ -145,11 +145,6 @@ impl Peers {
                 // The copy may be wrong. Without it, the next stream begins with a snapshot.
                 routing.forget(&link.name);
             }
-            if kind == RouteKind::Clusters && matches!(error, RoutesError::Refused(_)) {
-                // An older proxy version, which accepts no connections of other clusters and has no such routes.
-                link.connection.closed().await;
-                return;
-            }
             tracing::debug!(target: LOG_TARGET, peer = %link.name, %error, "reading a peer's routes again");
             tokio::time::sleep(RETRY).await;
         }
@@ -259,8 +254,7 @@ impl Peers {
         }
     }
 
-    /// Sends the own routes to a peer while its stream is open, and the connection is not replaced. The caller has
-    /// already accepted the stream.
+    /// Sends the own routes to a peer while its stream is open. The caller has already accepted the stream.
     pub(super) async fn serve_routes(
         &self,
         link: &PeerLink,
@@ -272,21 +266,8 @@ impl Peers {
         // The cursor tracks what this reader has, beginning with the state of its copy in `open.have`.
         let cursor = routing.own().cursor(open.have);
         let reader = RouteReader::new(routing, cursor);
-        let mut links = self.links.changes();
-        // Stop when another connection replaces this one, because a peer of an earlier version would read on both, and
-        // apply each change twice. This is checked only after a change of the links: if the peer still prefers this
-        // connection, it opens the stream again and is served.
-        let replaced = async {
-            loop {
-                links.changed().await;
-                if self.links.is_superfluous(link) {
-                    break;
-                }
-            }
-        };
         let Err(error) = tokio::select! {
             biased;
-            () = replaced => return,
             result = read_confirmations(&reader, recv) => result,
             result = self.send_rows(&reader, send) => result,
         };

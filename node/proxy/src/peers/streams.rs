@@ -47,7 +47,7 @@ impl Peers {
         };
 
         let open = match opening {
-            PeerOpening::Common(opening) => inbound.unpack(opening),
+            PeerOpening::Common(open) => open,
             PeerOpening::Acme(query) => {
                 return Box::pin(self.serve_acme(&link, inbound, &query)).await;
             }
@@ -61,8 +61,9 @@ impl Peers {
             }
         };
 
+        inbound.kind = open.dial_kind();
         match open {
-            Open::Dial(dial) => {
+            Open::Dial(dial) | Open::Flow(dial) | Open::Resume(_, dial) | Open::WithId(dial) => {
                 let _in_use = link.connection.streams.token();
                 // The peer has verified the principal's certificate or token. This proxy trusts the proxies of its
                 // cluster for the identity and its groups, but checks the permission itself.
@@ -91,7 +92,7 @@ impl Peers {
                 });
                 let mut opened = Opened::default();
                 if find.checks_path() {
-                    // Confirms the check below, because an earlier version would ignore the request for it.
+                    // Version 0.6.0 counts an answer as a check only with this flag.
                     opened = opened.with_checked_path();
                 }
 

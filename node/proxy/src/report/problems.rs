@@ -87,7 +87,6 @@ impl ProxyReporter {
         if !is_superseded {
             problems.extend(self.peer_problems(members));
             problems.extend(self.snapshots.lost_followers(&self.membership));
-            problems.extend(self.sso_problem());
         }
         problems.extend(missing_agents_problem(missing));
         problems.extend(self.missing_signer(now));

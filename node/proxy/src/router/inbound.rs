@@ -36,9 +36,7 @@ use mesh_proto::name::AgentName;
 use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
 use mesh_proto::target::IpProtocol;
-use mesh_proto::wire::{
-    Answer, Dial, DialKind, Frame, Open, Opened, Opening, Refused, Resume, WireError,
-};
+use mesh_proto::wire::{Answer, Dial, DialKind, Frame, Open, Opened, Refused, Resume, WireError};
 
 use super::extensions::{DialExtensions, Neighbour};
 use super::stream::Stream;
@@ -73,20 +71,19 @@ impl Router {
     }
 
     /// Reads the request on a stream that `who` has opened. Returns `None` after it has refused or reset the stream.
-    /// The requests for a UDP flow and to resume are returned as dials, and [`InboundStream::kind`] distinguishes them.
     pub(crate) async fn accept(
         &self,
         who: String,
         send: SendStream,
         recv: RecvStream,
     ) -> Option<(InboundStream<'_>, Open)> {
-        let (mut inbound, opening) = self.accept_frame::<Opening>(who, send, recv).await?;
-        let open = inbound.unpack(opening);
+        let (mut inbound, open) = self.accept_frame::<Open>(who, send, recv).await?;
+        inbound.kind = open.dial_kind();
         Some((inbound, open))
     }
 
     /// Like [`Self::accept`], for any set of first frames: peers have further ones. If the frame contains an
-    /// [`Opening`], the caller must pass that to [`InboundStream::unpack`].
+    /// [`Open`], the caller must set [`InboundStream::kind`].
     pub(crate) async fn accept_frame<F: Frame>(
         &self,
         who: String,
@@ -138,13 +135,6 @@ impl Router {
 }
 
 impl InboundStream<'_> {
-    /// Returns the request, and records its kind if it is a dial.
-    pub(crate) fn unpack(&mut self, opening: Opening) -> Open {
-        let (kind, open) = opening.into_parts();
-        self.kind = kind;
-        open
-    }
-
     /// Refuses the request with a reason.
     pub(crate) fn refuse(self, reason: Reason, message: &str) -> impl Future<Output = ()> {
         self.refuse_with(Refused::new(reason, message))
@@ -357,8 +347,6 @@ impl InboundStream<'_> {
             Err(error) => {
                 let mut refused = router.refusal_of(&error);
                 if request.resume().is_some() {
-                    // Mark that this proxy supports resuming. If the reason is `unsupported`, the client then knows
-                    // that it comes from a node further along the path.
                     refused = refused.understood();
                 }
                 if request

@@ -341,8 +341,6 @@ impl<'a, 'e> Search<'a, 'e> {
             // The route of a peer may be outdated, so another hop may have the agent. Another cluster has searched all
             // its proxies already.
             Reason::NoAgent => path != Path::Peer || refusal.by_other_cluster,
-            // This proxy has found the peer too old for this kind of dial, as during an upgrade. Another may be newer.
-            Reason::Unsupported if path == Path::Peer && !refusal.by_other_side => false,
             // These are final, except `Draining` and `Overloaded`: with those, the refusing node has attempted nothing.
             Reason::BadTarget
             | Reason::NotAllowed

@@ -59,9 +59,6 @@ impl Router {
             Ok(ApiError { error }) => {
                 SignerError::Refused(status, error.replace(char::is_control, " "))
             }
-            Err(_) if status == StatusCode::NOT_FOUND => {
-                SignerError::Unavailable(format!("{signer} is too old for this request"))
-            }
             Err(_) => SignerError::Unavailable(format!("{signer} responded with {status}")),
         })
     }

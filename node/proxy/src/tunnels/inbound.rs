@@ -8,7 +8,6 @@ use mesh_pool::foreign::StreamHandler;
 use mesh_proto::name::{Cluster, NodeName};
 use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
-use mesh_proto::wire::Open;
 
 use crate::router::{Router, SearchScope};
 
@@ -37,7 +36,7 @@ impl StreamHandler for TunnelStreamHandler {
                 let why = "the tunnel is closing: this cluster no longer keeps it, or uses other addresses";
                 return inbound.refuse(Reason::Draining, why).await;
             }
-            let Open::Dial(dial) = open else {
+            let Some(dial) = open.into_dial() else {
                 let what = "through a tunnel, another cluster may dial, and nothing else";
                 return inbound.refuse(Reason::Unsupported, what).await;
             };

@@ -16,7 +16,7 @@
 //!    for their readers.
 //!
 //! The stream itself carries no data after its first lane, but still its FIN, its reset and its STOP_SENDING. A peer
-//! that allows no unidirectional streams, as earlier versions do, receives neither permits nor lanes.
+//! that allows no unidirectional streams, as over WebSocket, receives neither permits nor lanes.
 
 mod budget;
 mod header;

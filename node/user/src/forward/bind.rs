@@ -37,7 +37,7 @@ fn remedy(error: &io::Error) -> String {
 }
 
 /// The sockets of one local side, and the actual address of the first.
-type Bound<T> = (Vec<T>, Local);
+pub(super) type Bound<T> = (Vec<T>, Local);
 
 /// Listens for connections.
 pub(super) fn tcp(

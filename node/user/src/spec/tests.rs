@@ -63,10 +63,7 @@ fn forwards_are_parsed() {
         ),
     ] {
         let spec: ForwardSpec = text.parse().unwrap_or_else(|error| panic!("{error}"));
-        let ForwardSpec {
-            local: is_local,
-            request,
-        } = &spec;
+        let (is_local, request) = spec.at(0);
         assert_eq!(
             (
                 is_local.to_string(),
@@ -224,8 +221,8 @@ proptest! {
         target in target(),
     ) {
         let spec: ForwardSpec = format!("{local}:{agent}/{target}").parse().unwrap();
-        prop_assert_eq!(spec.request.agent.to_string(), agent);
-        prop_assert_eq!(&spec.request.target, &target.parse().unwrap());
+        prop_assert_eq!(spec.agent.to_string(), agent);
+        prop_assert_eq!(&spec.at(0).1.target, &target.parse().unwrap());
         prop_assert_eq!(spec.to_string().parse::<ForwardSpec>().unwrap(), spec);
     }
 

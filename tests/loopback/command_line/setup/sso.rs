@@ -4,10 +4,8 @@ mod ssh;
 mod web;
 
 use std::fs;
-use std::io::{BufRead as _, BufReader, Write as _};
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::thread;
 
 use anyhow::{Context as _, ensure};
 use mesh_harness::Result;
@@ -396,29 +394,4 @@ fn effects_on_existing_access_are_named() -> Result {
     let output = host.setup("--dry-run", 0, &format!("\"ingress:{}\"", host.ingress))?;
     ensure!(!output.contains("also apply"), "{output}");
     Ok(())
-}
-
-#[test]
-fn proxies_that_are_too_old_are_named() -> Result {
-    let host = FirstHost::new(Provider::start()?)?;
-    host.add_ingress("")?;
-    let admin = TcpListener::bind(host.admin)?;
-    #[expect(clippy::disallowed_methods, reason = "the test has no runtime")]
-    let answers = thread::spawn(move || -> Result {
-        for (status, body) in [(404, ""), (200, "[\"proxy-2\"]")] {
-            let (mut socket, _) = admin.accept()?;
-            let mut lines = BufReader::new(&socket).lines();
-            while !lines.next().context("no request")??.is_empty() {}
-            let length = body.len();
-            write!(
-                socket,
-                "HTTP/1.1 {status} -\r\ncontent-length: {length}\r\n\r\n{body}"
-            )?;
-        }
-        Ok(())
-    });
-    host.setup("", 1, "the running proxy proxy-1 is too old")?;
-    ensure!(host.is_unchanged());
-    host.setup("", 0, "refuse its logins: proxy-2;")?;
-    answers.join().ok().context("the listener has panicked")?
 }

@@ -1,14 +1,11 @@
 //! Proxies report the peers that have other sites or tokens.
 
-use std::sync::Arc;
-
 use certs::Kind;
 use mesh_harness::Result;
 use mesh_harness::sim::{NodeId, World, run, settings};
 use mesh_proto::Generation;
 use node::config::Settings;
 
-use super::without_digests;
 use crate::mesh::support::{SECOND, is_meshed};
 
 const BOB: &str = "bob:0123456789abcdef";
@@ -104,14 +101,13 @@ fn differences_that_are_meant_stay_quiet() -> Result {
         let other = with_sites(world, "", &["a.test"], "")?;
         let off = with_sites(world, "proxy.compare_access = false", &["a.test"], "")?;
         let proxies = world
-            .start_proxies_with(6, &mut |index, plan| {
+            .start_proxies_with(5, &mut |index, plan| {
                 plan.load(&other);
                 match index {
                     0 => plan.load(&usual),
                     1 => plan.config.group = "other".parse()?,
                     2 => plan.config.generation = Generation(99),
                     3 => plan.load(&off),
-                    4 => plan.hooks.on_frame = Some(Arc::new(without_digests)),
                     _ => {}
                 }
                 Ok(())
@@ -119,8 +115,8 @@ fn differences_that_are_meant_stay_quiet() -> Result {
             .await?;
         world.until("a mesh", |w| is_meshed(w, &proxies)).await?;
         let reported = after(world, 70).await?;
-        assert_eq!(reported[0], "proxy-6: the tokens of the site a.test/");
-        assert_eq!(reported[1..5], [""; 4]);
+        assert_eq!(reported[0], "proxy-5: the tokens of the site a.test/");
+        assert_eq!(reported[1..4], [""; 3]);
         Ok(())
     })
 }

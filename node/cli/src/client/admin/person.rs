@@ -26,9 +26,7 @@ impl AdminClient {
             address: address.to_owned(),
         };
         let path = with_query("/api/v1/person", &query);
-        let answer = self.get::<Person>(&path).await;
-        let why = match answer.map_err(|it| it.if_too_old("the proxy is too old for this request"))
-        {
+        let why = match self.get::<Person>(&path).await {
             Ok(Person { name }) => {
                 remark(&format!("{address} is user:{name}\n"));
                 return Ok(name);

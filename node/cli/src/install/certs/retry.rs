@@ -4,8 +4,8 @@ use clap::Args;
 use http::Method;
 use mesh_config::api::admin_api::{AcmeOrder, AcmeOrderState, AcmeRetry, AcmeRetryRequest};
 
-use crate::client::admin::{self, AdminArgs, ClientError, json};
-use crate::terminal::error::{CliError, failed};
+use crate::client::admin::{self, AdminArgs, json};
+use crate::terminal::error::CliError;
 use crate::terminal::print::print;
 
 #[derive(Debug, Args)]
@@ -21,19 +21,10 @@ pub(super) fn run(args: &RetryArgs) -> Result<(), CliError> {
     let request = AcmeRetryRequest {
         sites: args.sites.clone(),
     };
-    let AcmeRetry { proxy, orders } = admin::with_client(&args.admin, async |client| match client
-        .call(Method::POST, "/api/v1/acme/retry", json(&request))
-        .await
-    {
-        Err(ClientError::Refused {
-            url,
-            is_unknown_route: true,
-            ..
-        }) => Err(failed(format!(
-            "the node at {url} is too old for this command: upgrade it, or delete acme/sites/SITE/wait.json in \
-                 its state directory and reload it"
-        ))),
-        result => Ok(result?),
+    let AcmeRetry { proxy, orders } = admin::with_client(&args.admin, async |client| {
+        Ok(client
+            .call(Method::POST, "/api/v1/acme/retry", json(&request))
+            .await?)
     })?;
     if orders.is_empty() {
         return print(&format!("{proxy} has no failed ACME order\n"));

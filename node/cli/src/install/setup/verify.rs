@@ -9,7 +9,6 @@ use mesh_config::api::admin_api::{
     DenyMatches, DenyQuery, DenyScope, DetailedExplanation, ExplainRequest, Peer, ProblemKind,
     ReloadState, SiteList, SiteTls, SiteTlsState, SitesQuery, Status, Step, StepState,
 };
-use mesh_io::clock::WallClock;
 use mesh_io::message::shell_word;
 use mesh_proto::target::{IpProtocol, Target};
 use tokio::time::{Instant, sleep, timeout};
@@ -33,8 +32,6 @@ pub(super) const QUIET_WAIT: Duration = Duration::from_secs(2);
 const CONNECT_MAX: Duration = Duration::from_secs(10);
 
 const CERTIFICATE_MAX: Duration = Duration::from_secs(60);
-
-const RELOAD_METRIC: &str = "mesh_config_last_reload_success_timestamp_seconds ";
 
 /// The warnings of these steps concern earlier dials and certificates, or repeat those about the peers.
 const IGNORED_STEPS: [&str; 4] = ["deny", "peers", "refused", "time"];
@@ -76,20 +73,12 @@ impl Check {
     }
 }
 
-/// Identifies one load of a node's config.
-#[derive(Clone, Copy, PartialEq)]
-enum Load {
-    Number(u64),
-    /// In Unix seconds. A node up to version 0.4.0, which may still run after an upgrade, does not count its loads.
-    Time(f64),
-}
-
 /// The node of a config, which answers at its admin listener.
 pub(super) struct Running {
     pub(super) client: AdminClient,
     name: String,
-    /// The last load of its config before this run.
-    reloaded: Option<Load>,
+    /// How often it had loaded its config before this run.
+    reloaded: Option<u64>,
     pub(super) is_new: bool,
 }
 
@@ -136,12 +125,7 @@ impl Running {
 
     /// Call this before the files change, so that [`findings`] waits for their reload.
     pub(super) async fn expect_reload(&mut self) {
-        self.reloaded = self.last_reload().await;
-        // Two reloads in one second would have the same time.
-        let now = WallClock::system().unix_time() as f64;
-        if matches!(self.reloaded, Some(Load::Time(time)) if time >= now) {
-            sleep(Duration::from_secs(1)).await;
-        }
+        self.reloaded = self.config_loads().await;
     }
 
     /// Returns the other members of the mesh. An agent has none.
@@ -149,32 +133,21 @@ impl Running {
         self.client.get("/api/v1/peers").await.unwrap_or_default()
     }
 
-    async fn last_reload(&self) -> Option<Load> {
+    async fn config_loads(&self) -> Option<u64> {
         let status: Status = self.client.get("/api/v1/status").await.ok()?;
-        if let Some(number) = status.config_loads {
-            return Some(Load::Number(number));
-        }
-        let metrics = self.client.request(Method::GET, "/metrics", None).await;
-        let metrics = metrics.ok()?;
-        let mut lines = str::from_utf8(&metrics).ok()?.lines();
-        lines.find_map(|line| {
-            line.strip_prefix(RELOAD_METRIC)?
-                .parse()
-                .ok()
-                .map(Load::Time)
-        })
+        status.config_loads
     }
 
     /// Returns what the node has yet to do before its files are in force, as the words that follow "has not".
     async fn outstanding_step(&self) -> Result<Option<&'static str>, ClientError> {
-        if self.reloaded.is_some() && self.last_reload().await == self.reloaded {
+        if self.reloaded.is_some() && self.config_loads().await == self.reloaded {
             return Ok(Some("applied the change"));
         }
         // A reload may have read the files just before this run changed them. And if this run has changed nothing, it may
         // repeat one that was interrupted.
         match self.client.get::<ReloadState>("/api/v1/reload").await {
             Ok(state) if state.has_unread_changes => Ok(Some("read all changes of its files")),
-            // A node up to version 0.5.0 lacks this route.
+            // An embedded node does not watch the files of a config.
             Ok(_)
             | Err(ClientError::Refused {
                 status: StatusCode::NOT_FOUND,

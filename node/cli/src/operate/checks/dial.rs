@@ -29,7 +29,7 @@ use super::{Finding, NETWORK};
 /// Upper limit for the configured handshake timeout, because a user waits for the result.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
 
-/// How long to wait for the proxy's answer. Proxies of earlier versions never send one.
+/// How long to wait for the proxy's answer. Without one, the check omits the clock and the processes.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
 
 /// Keepalive interval. MTU discovery detects a lost probe only when later packets are acknowledged.

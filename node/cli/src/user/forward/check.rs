@@ -8,7 +8,7 @@ use http::Request;
 use http::header::CONTENT_TYPE;
 use http::request::Builder;
 use mesh_config::api::admin_api::{AccessDecision, AccessRequest, Route, StepState};
-use mesh_user::spec::ForwardRange;
+use mesh_user::spec::ForwardSpec;
 use mesh_user::{UserDialer, admin_request};
 use serde::de::DeserializeOwned;
 
@@ -23,7 +23,7 @@ const FORWARDS_MAX: usize = 64;
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Reports each problem once. Reports nothing if the proxy cannot answer.
-pub(super) async fn warn(dialer: &UserDialer, forwards: &[ForwardRange], printer: &Printer) {
+pub(super) async fn warn(dialer: &UserDialer, forwards: &[ForwardSpec], printer: &Printer) {
     let checks = async {
         let mut reported = BTreeSet::new();
         // One at a time, because all users of a proxy share its limit of admin requests.
@@ -38,7 +38,7 @@ pub(super) async fn warn(dialer: &UserDialer, forwards: &[ForwardRange], printer
     let _ = tokio::time::timeout(TIMEOUT, Box::pin(checks)).await;
 }
 
-async fn problem(dialer: &UserDialer, range: &ForwardRange) -> Option<String> {
+async fn problem(dialer: &UserDialer, range: &ForwardSpec) -> Option<String> {
     let body = json(&AccessRequest {
         agent: range.agent.to_string(),
         target: range.targets.first().to_string(),

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use mesh_config::input::{Unreadable, read_text_or_pipe};
 use mesh_proto::target::{IpProtocol, TOTAL_PORTS_MAX};
-use mesh_user::spec::{ForwardRange, Local};
+use mesh_user::spec::{ForwardSpec, Local};
 
 use crate::terminal::error::CliError;
 
@@ -16,7 +16,7 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 const ERRORS_MAX: usize = 20;
 
 /// Returns the forwards of the arguments and then those of the files, or all errors.
-pub(super) fn read(arguments: &[String], files: &[PathBuf]) -> Result<Vec<ForwardRange>, CliError> {
+pub(super) fn read(arguments: &[String], files: &[PathBuf]) -> Result<Vec<ForwardSpec>, CliError> {
     let mut list = ForwardList::default();
     for text in arguments {
         if let Err(error) = list.add(text) {
@@ -40,7 +40,7 @@ pub(super) fn read(arguments: &[String], files: &[PathBuf]) -> Result<Vec<Forwar
 
 #[derive(Default)]
 struct ForwardList {
-    forwards: Vec<ForwardRange>,
+    forwards: Vec<ForwardSpec>,
     ports: usize,
     locals: BTreeSet<(IpProtocol, Local)>,
     errors: Vec<String>,
@@ -49,15 +49,15 @@ struct ForwardList {
 impl ForwardList {
     fn add(&mut self, text: &str) -> Result<(), String> {
         let range = text
-            .parse::<ForwardRange>()
+            .parse::<ForwardSpec>()
             .map_err(|error| error.to_string())?;
         self.ports += usize::from(range.ports);
         // `finish` reports this once, with the total.
         if self.ports > TOTAL_PORTS_MAX {
             return Ok(());
         }
-        for spec in range.specs().filter(|_| !range.has_free_port()) {
-            let local = spec.local.address().map_or(spec.local, Local::Tcp);
+        for (local, _) in range.each_port().filter(|_| !range.has_free_port()) {
+            let local = local.address().map_or(local, Local::Tcp);
             if !self.locals.insert((range.protocol(), local.clone())) {
                 return Err(format!(
                     "`{text}`: the local side {local} is used twice: give each forward its own, or port 0"
@@ -91,7 +91,7 @@ impl ForwardList {
         }
     }
 
-    fn finish(mut self) -> Result<Vec<ForwardRange>, String> {
+    fn finish(mut self) -> Result<Vec<ForwardSpec>, String> {
         let count = self.errors.len();
         if count > ERRORS_MAX {
             self.errors.truncate(ERRORS_MAX);
@@ -128,9 +128,8 @@ fuzz_target!(
         "unix:/a#b:a1/service:web"
     ],
     |text: &str| {
-        if let Ok(range) = without_comment(text).trim().parse::<ForwardRange>() {
-            let last = range.at(range.ports - 1);
-            assert_eq!(last.to_string().parse().ok(), Some(last));
+        if let Ok(range) = without_comment(text).trim().parse::<ForwardSpec>() {
+            assert_eq!(range.to_string().parse().ok(), Some(range));
         }
     }
 );
@@ -148,10 +147,7 @@ mod tests {
         std::fs::write(&path, file).unwrap();
         let arguments: Vec<String> = arguments.iter().map(ToString::to_string).collect();
         let forwards = read(&arguments, &[path]).map_err(|error| error.to_string())?;
-        let text = |range: &ForwardRange| {
-            format!("{}:{}/{}", range.local_side(), range.agent, range.targets)
-        };
-        Ok(forwards.iter().map(text).collect())
+        Ok(forwards.iter().map(ToString::to_string).collect())
     }
 
     #[test]

@@ -11,7 +11,7 @@ use mesh_io::escape;
 use mesh_proto::diagnosis::received;
 use mesh_proto::target::{IpProtocol, TOTAL_PORTS_MAX};
 use mesh_proto::transport_selection::PacketTransport;
-use mesh_user::spec::{ForwardRange, Local};
+use mesh_user::spec::{ForwardSpec, Local};
 use mesh_user::{ConnectFailure, Event};
 use serde_json::{Value, json};
 
@@ -139,12 +139,13 @@ impl Printer {
     }
 
     /// `local` and `target` are those of the first port, so that programs can parse them as without a range.
-    pub(super) fn ready(&self, range: &ForwardRange) {
-        let ForwardRange {
-            first,
+    pub(super) fn ready(&self, range: &ForwardSpec) {
+        let ForwardSpec {
+            local,
             ports,
             agent,
             targets,
+            ..
         } = range;
         let text = format!("ready: {} leads to {agent}/{targets}", range.local_side());
         let protocol = match range.protocol() {
@@ -152,7 +153,7 @@ impl Printer {
             IpProtocol::Udp => "udp",
         };
         let object = json!({
-            "event": "ready", "local": first.to_string(),
+            "event": "ready", "local": local.to_string(),
             "agent": agent.to_string(), "target": targets.first().to_string(),
             "protocol": protocol, "ports": ports, "target_ports": targets.count(),
         });

@@ -206,7 +206,6 @@ impl InstallArgs {
                 ("other_containers", json!(texts(&self.other_containers))),
                 ("pod_ports", json!(self.pod_ports)),
             ] {
-                // An older image rejects these keys.
                 if list != json!([]) {
                     config["workload"][0][key] = list;
                 }

@@ -27,7 +27,7 @@ use tokio_rustls::TlsConnector;
 
 use super::kubeconfig::{self, Context, ProxyTrust};
 use super::{UserArgs, credential};
-use crate::client::admin::{AdminClient, CONNECT_DEADLINE, ClientError};
+use crate::client::admin::{AdminClient, CONNECT_DEADLINE};
 use crate::client::connection::ProxyOrder;
 use crate::client::identity::{Logins, UserIdentity};
 use crate::process::runtime::block_on;
@@ -132,13 +132,7 @@ async fn find_server(
     proxies: &[String],
     args: &LoginArgs,
 ) -> Result<(String, UserIngress), CliError> {
-    let listed = client.get("/api/v1/user-ingresses").await;
-    let mut ingresses: Vec<UserIngress> = listed.map_err(|error| match error {
-        ClientError::Refused { url, reason, .. } => CliError::Failed(format!(
-            "the proxy at {url} does not report an ingress for kubectl ({reason}): upgrade the proxies to version 0.2 or later"
-        )),
-        ClientError::Unreachable { .. } | ClientError::TimedOut { .. } | ClientError::Identity(_) | ClientError::InvalidResponse { .. } => error.into(),
-    })?;
+    let mut ingresses: Vec<UserIngress> = client.get("/api/v1/user-ingresses").await?;
     if let Some(server) = &args.server {
         ingresses.sort_by_key(|ingress| {
             ingress.public_url.as_ref() != Some(server)

@@ -219,12 +219,6 @@ impl Signer {
         if response.status().is_success() {
             return Ok(response);
         }
-        if path == TEST_PATH && response.status() == StatusCode::NOT_FOUND {
-            return Err(RequestError::Failed(format!(
-                "the signer of {} is too old for --test (up to version 0.4.0), and has issued nothing: ask the operator to upgrade it",
-                self.cluster
-            )));
-        }
         let why = reason(&response).unwrap_or_else(|| response.status().to_string());
         let message = format!("cannot log in to {}: {why}", self.cluster);
         Err(if is_busy(&response) {

@@ -152,7 +152,7 @@ impl<'a> SsoLogin<'a> {
         let admission = Box::pin(connect(&file, &credentials)).await?;
         if let Admission::Rejected(why) = &admission {
             return Err(CliError::Failed(format!(
-                "no proxy of {cluster} accepts the new certificate: ask the operator whether the proxies are too old for single sign-on (up to version 0.3.0); {}",
+                "no proxy of {cluster} accepts the new certificate ({}): ask the operator to read the logs of the proxies",
                 foreign(why)
             )));
         }

@@ -52,7 +52,7 @@ pub(super) async fn run(args: &EnvArgs, options: &SessionOptions) -> Result<()> 
         None => (None, fetch(&wanted, options, &messages).await?),
     };
     let environment = export.environment(&workload);
-    messages.withheld(&environment.withheld, workload.withheld_secrets.as_deref());
+    messages.withheld(&environment.withheld, &workload.withheld_secrets);
     for (name, readers) in &environment.inexact {
         messages.warning(&inexact_warning(name, readers));
     }

@@ -132,8 +132,7 @@ async fn enter(
         drop(starting);
         terminal.hold = match Hold::request(&directory).await? {
             HoldResponse::Granted(hold) => Some(hold),
-            HoldResponse::Unsupported if directory.exists() => None,
-            HoldResponse::Unsupported | HoldResponse::Ending => {
+            HoldResponse::Ending => {
                 manage::wait_until_ended(&[directory]).await?;
                 continue;
             }

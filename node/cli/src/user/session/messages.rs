@@ -109,7 +109,7 @@ impl Messages {
         );
     }
 
-    pub(super) fn withheld(&self, withheld: &BTreeMap<String, String>, secrets: Option<&[String]>) {
+    pub(super) fn withheld(&self, withheld: &BTreeMap<String, String>, secrets: &[String]) {
         if !withheld.is_empty() {
             self.print(
                 true,

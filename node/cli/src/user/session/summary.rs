@@ -64,10 +64,7 @@ impl Summaries {
         let mut added = now.withheld.clone();
         added.retain(|name, _| !last.withheld.contains_key(name));
         let mut lines = vec![headline(info, variables)];
-        lines.extend(withheld_lines(
-            &added,
-            state.workload.withheld_secrets.as_deref(),
-        ));
+        lines.extend(withheld_lines(&added, &state.workload.withheld_secrets));
         let is_added = |line: &&String| !last.remarks.contains(line);
         lines.extend(now.remarks.iter().filter(is_added).cloned());
         let is_new = lines.len() > 1 || now.workload != last.workload;
@@ -132,21 +129,16 @@ fn remarks(info: &SessionInfo) -> Vec<String> {
 /// Warnings about the whole workload follow.
 pub(super) fn withheld_lines(
     withheld: &BTreeMap<String, String>,
-    secrets: Option<&[String]>,
+    secrets: &[String],
 ) -> Vec<String> {
     let (warnings, mut entries): (Vec<_>, Vec<_>) = withheld
         .iter()
         .partition(|(name, _)| [CURRENT_VALUES, POD_SETTINGS].contains(&name.as_str()));
     entries.sort_by_key(|(name, _)| !is_variable_name(name));
-    let secrets = secrets.map(BTreeSet::from_iter);
-    let (secrets, others): (Vec<_>, Vec<_>) = entries.into_iter().partition(|(name, reason)| {
-        if let Some(secrets) = &secrets {
-            return secrets.contains(name);
-        }
-        // Agents up to version 0.4.0 name the Secret, or the setting that delivers it.
-        let signs = ["secrets/", "secrets_for", "secrets-for", "secretsFor"];
-        signs.iter().any(|sign| reason.contains(sign))
-    });
+    let secrets: BTreeSet<_> = secrets.iter().collect();
+    let (secrets, others): (Vec<_>, Vec<_>) = entries
+        .into_iter()
+        .partition(|(name, _)| secrets.contains(name));
     let line = |entries: &Vec<(&String, &String)>| {
         // The agent chose these texts, which must not control the terminal.
         let texts = entries
@@ -181,14 +173,13 @@ mod tests {
             ("TOKEN", "secrets/web has no key"),
         ];
         let withheld = withheld.map(|(name, why)| (name.to_owned(), why.to_owned()));
+        let secrets = ["/keys", "PASSWORD", "TOKEN"].map(String::from);
         assert_eq!(
-            withheld_lines(&withheld.clone().into(), None),
+            withheld_lines(&withheld.into(), &secrets),
             [
                 "withheld: PASSWORD (needs the Helm value agent.secretsFor), TOKEN (secrets/web has no key), /keys (needs workload.secrets_for)",
                 "withheld: JAVA_HOME (is a path), /etc/app (exists)"
             ]
         );
-        let lines = withheld_lines(&withheld.into(), Some(&["/etc/app".into()]));
-        assert_eq!(lines[0], "withheld: /etc/app (exists)");
     }
 }

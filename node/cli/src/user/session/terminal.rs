@@ -18,7 +18,7 @@ use crate::terminal::error::CliError;
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) struct Terminal<'a> {
-    /// `None` after its end, and in a session of an earlier version.
+    /// `None` until the session has granted it, and after its end.
     pub(super) hold: Option<Hold>,
     /// The session's directory; `None` until it has started.
     pub(super) directory: Option<PathBuf>,

@@ -224,11 +224,9 @@ fn merge(known: &mut Agent, other: Agent) {
             .is_none_or(|it| it.proxy == end.proxy || end.ago_seconds < it.ago_seconds)
     {
         known.end = Some(end);
-        // Version 0.4.0 reports none of these.
-        if other.last_seen.is_some() {
-            (known.last_seen, known.last_certificate) = (other.last_seen, other.last_certificate);
-            known.problems = other.problems;
-        }
+        known.last_seen = other.last_seen;
+        known.last_certificate = other.last_certificate;
+        known.problems = other.problems;
     }
 }
 

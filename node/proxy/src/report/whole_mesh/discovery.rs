@@ -189,7 +189,7 @@ impl ProxyReporter {
         for _ in 0..PAGES_MAX {
             let read = Query::Services(version).to_read(reader);
             let body = match self.peer_reader.read_one(link, read).await {
-                // Its agents are listed without the label of their services, which marks those as unknown.
+                // Version 0.6.0. Its agents are listed without the label of their services, which marks those as unknown.
                 Err(ReadError::TooOld) => return Ok(version),
                 answer => answer?,
             };

@@ -74,7 +74,7 @@ impl ProxyReporter {
                     continue;
                 }
                 match self.copy_offline_agents(&link).await {
-                    Ok(()) | Err(ReadError::TooOld) => {
+                    Ok(()) => {
                         copied.insert(link.name.clone());
                     }
                     Err(_) => has_failed = true,

@@ -22,8 +22,7 @@ const AFFECTED_MAX: usize = 1000;
 pub(super) struct StatusPart {
     summary: ProxySummary,
     problems: Vec<Problem>,
-    /// Replaces the problems of sites and ports. `None` from version 0.4.0, and beyond [`AFFECTED_MAX`].
-    #[serde(default)]
+    /// Replaces the problems of sites and ports. `None` beyond [`AFFECTED_MAX`].
     site_faults: Option<Vec<SiteFaults>>,
     #[serde(default)]
     agent_problems: AgentsByProblem,
@@ -156,7 +155,7 @@ mod tests {
         site
     }
 
-    fn part(sites: &[SiteHealth], ports: &[SiteHealth], is_older: bool) -> StatusPart {
+    fn part(sites: &[SiteHealth], ports: &[SiteHealth], has_too_many: bool) -> StatusPart {
         let found = faults::find(sites, ports);
         let summary = json!({
             "name": "", "state": "serving", "version": "1", "uptime_seconds": 1, "problems": 2, "agents": 0,
@@ -164,7 +163,7 @@ mod tests {
         });
         let problems = Vec::from_iter(found.iter().map(SiteFaults::problem));
         let mut part = json!({"summary": summary, "problems": problems});
-        if !is_older {
+        if !has_too_many {
             part["site_faults"] = json!(found);
         }
         serde_json::from_value(part).unwrap()
@@ -202,8 +201,9 @@ mod tests {
     }
 
     #[test]
-    fn the_counts_of_older_proxies_stay_apart() {
-        let parts = [false, true, true].map(|is_older| part(&[broken("a/", 3)], &[], is_older));
+    fn the_counts_of_proxies_with_too_many_faults_stay_apart() {
+        let parts =
+            [false, true, true].map(|has_too_many| part(&[broken("a/", 3)], &[], has_too_many));
         assert_eq!(
             merged(&parts),
             ["p1: a/ (3 of 3)", "p2: a/ (3 of 3)", "p3: a/ (3 of 3)"]

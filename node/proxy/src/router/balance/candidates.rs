@@ -339,7 +339,7 @@ impl Router {
 
     /// Returns the condition at the peers that can reach the agent, or `None` if no peer can.
     ///
-    /// The worst one counts, because a peer of version 0.2.0 reports no health checks, and would hide a failing one.
+    /// The worst one counts, because a peer whose report has not arrived yet would hide a failing check.
     fn condition_at_peers(&self, agent: &AgentName, target: &Target) -> Option<Condition> {
         let holders = self.directory.agent_routes.holders(agent);
         let links = holders.iter().filter_map(|peer| self.links.best(peer));

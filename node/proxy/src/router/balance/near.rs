@@ -76,7 +76,7 @@ impl Distances {
 impl Router {
     /// Returns the shortest round trip on the path that a dial of `agent` takes, or `None` if no path answers.
     ///
-    /// A peer of version 0.3.0 does not report its own round trip to the agent. That part then counts as zero, so the
+    /// Until a peer has reported its own round trip to the agent, that part counts as zero, so the
     /// agent seems nearer than it is.
     pub(crate) fn distance(&self, agent: &NodeName) -> Option<Duration> {
         let name = AgentName::from(agent);

@@ -184,7 +184,6 @@ impl Router {
 
     /// Asks a peer whether it holds an agent. Returns `false` if the stream fails. The caller must limit the time.
     async fn holds(&self, link: &PeerLink, find: OpenFind) -> bool {
-        let checks_path = find.checks_path();
         let request = async {
             let (mut send, mut recv) = link.connection.open_bi().await.ok()?;
             let open = self.env.hooks.encode(&Open::Find(find));
@@ -192,8 +191,7 @@ impl Router {
             let _ = send.finish();
             FrameReader::default().next::<Answer>(&mut recv).await.ok()
         };
-        // An older peer ignores the request to probe, and answers at once. Its answer must not count as a check.
-        matches!(request.await, Some(Answer::Opened(opened)) if !checks_path || opened.has_checked_path())
+        matches!(request.await, Some(Answer::Opened(_)))
     }
 }
 

@@ -290,13 +290,6 @@ impl NextHop {
     /// Turns a failure of [`Self::open`] into a refusal whose message names the node that has failed.
     pub(in crate::router) fn refusal(&self, failure: &DialFailure, deadline: Duration) -> Refusal {
         let mut refusal = Refusal::new(failure.reason(), failure.diagnosis(self, deadline));
-        // The user must know which agent to update, and the hop displays only as "the agent".
-        if let (DialFailure::TooOld(_), Self::Agent(connection)) = (failure, self)
-            && !self.leads_to_cluster()
-        {
-            refusal.diagnosis =
-                failure.diagnosis(format_args!("agent {}", connection.agent), deadline);
-        }
         // The peer itself answers, so the silence is that of the agent behind it.
         if let (DialFailure::Silent, Self::Peer(link)) = (failure, self)
             && !link.connection.is_silent()

@@ -67,8 +67,8 @@ impl Router {
         let to_proxy = hop.as_ref().filter(|hop| hop.leads_to_proxy());
         let onward_rtt = to_proxy.map(|hop| match report.onward {
             Some(onward) => onward.rtt,
-            // An older proxy reports nothing, but the dial has crossed the same path. Its time without the first hop
-            // and without the connect to the target is therefore the onward round trip.
+            // The next proxy reports nothing if its connection has ended since, but the dial has crossed the same path.
+            // Its time without the first hop and without the connect to the target is therefore the onward round trip.
             None => took.saturating_sub(report.connect_time + hop.rtt()),
         });
         StreamRoute {

@@ -100,7 +100,7 @@ async fn a_sender_with_cubic_uses_lanes() {
     assert!(windows > 30, "{windows}");
 }
 
-/// Earlier versions allow no unidirectional streams.
+/// Over WebSocket, a node allows no unidirectional streams.
 #[tokio::test(start_paused = true)]
 async fn a_sender_without_unidirectional_streams_gets_no_permit() {
     let path = path(512).await;

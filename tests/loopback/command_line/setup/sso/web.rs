@@ -1,10 +1,7 @@
 //! Sites with a login: their setup, the warning about grants, and the reports.
 
 use std::fs;
-use std::io::{BufRead as _, BufReader, Write as _};
-use std::net::TcpListener;
 use std::process::Command;
-use std::thread;
 
 use anyhow::{Context as _, ensure};
 use mesh_harness::Result;
@@ -428,30 +425,4 @@ fn reports_know_the_people_of_a_site() -> Result {
     host.query("access anyone --site a1.s.localhost", 0, "no rule permits")?;
     host.query("access group:ops", 0, "service:share  sso")?;
     Ok(())
-}
-
-#[test]
-fn a_proxy_that_would_reject_the_keys_gets_none() -> Result {
-    let host = FirstHost::behind_balancer()?;
-    let admin = TcpListener::bind(host.admin)?;
-    let status = json!({
-        "role": "proxy", "name": "proxy-1", "cluster": "example.com", "version": "0.4.0", "state": "serving",
-        "uptime_seconds": 1, "problems": [],
-    });
-    #[expect(clippy::disallowed_methods, reason = "the test has no runtime")]
-    let answers = thread::spawn(move || -> Result {
-        for socket in admin.incoming().take(2) {
-            let mut socket = socket?;
-            let mut lines = BufReader::new(&socket).lines();
-            while !lines.next().context("no request")??.is_empty() {}
-            write!(
-                socket,
-                "HTTP/1.1 200 -\r\nconnection: close\r\n\r\n{status}"
-            )?;
-        }
-        Ok(())
-    });
-    host.setup(WEB, 1, "too old for logins at websites")?;
-    ensure!(host.is_unchanged());
-    answers.join().ok().context("the listener has panicked")?
 }

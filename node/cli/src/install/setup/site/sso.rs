@@ -69,7 +69,6 @@ impl LoginArgs {
                  names lead to the proxies, confirm that with --sso and --sso-owns-wildcard",
             ));
         }
-        proxy.require_web_logins(plan)?;
         plan.warnings.extend(self.unknown_groups(host));
         Ok(Some(SiteLogin {
             people,

@@ -2,20 +2,17 @@
 
 use mesh_config::api::sso::{PATH, SERVICE};
 use mesh_config::{DEFAULT_SIGNER, LoginUrl, Warning};
-use mesh_link::observe::problems::listed;
 use mesh_proto::name::NodeName;
 
 use super::later_keys::LaterKeys;
 use super::{SitePort, SsoArgs, access, dropped};
-use crate::client::admin::{AdminClient, ClientError};
 use crate::install::setup::host::Host;
 use crate::install::setup::node::{Proxy, config_with_shared_files, plan_of_change, values_in};
 use crate::install::setup::plan::{Content, Plan};
 use crate::install::setup::sources;
 use crate::install::setup::templates::quoted;
 use crate::install::setup::verify::Check;
-use crate::process::runtime::block_on;
-use crate::terminal::error::{CliError, failed, usage};
+use crate::terminal::error::{CliError, usage};
 
 const SITE_FILE: &str = "sso.toml";
 
@@ -81,7 +78,6 @@ impl Proxy {
         plan.notices.extend(warnings.map(|it| it.text));
         plan.notices.extend(self.hidden_site(site));
         plan.notices.extend(access::matching_patterns(&self.spec));
-        plan.notices.extend(self.check_versions(host)?);
 
         // A signer that the user must restart cannot be checked yet.
         if !host.uses_systemd() {
@@ -150,43 +146,5 @@ impl Proxy {
                  entry with that name"
             )
         })
-    }
-
-    /// Returns a warning about peers. Fails if the proxy itself is too old, because it would reject the grant of a group,
-    /// and with it all later changes of its config. An upgrade of the package does not restart it.
-    fn check_versions(&self, host: &Host) -> Result<Option<String>, CliError> {
-        const UNKNOWN: &str = "cannot check whether proxies are too old for single sign-on";
-        const REMEDY: &str = "`mesh status` names them while this proxy runs";
-        let name = &self.spec.common.name;
-        let Some(admin) = &self.spec.common.admin else {
-            return Ok(Some(format!(
-                "{UNKNOWN}, because the config of {name} names no admin listener; {REMEDY}"
-            )));
-        };
-        let client = AdminClient::of_config(admin);
-        let peers =
-            block_on(async { Ok(client.get::<Vec<String>>("/api/v1/peers/without-sso").await) })?;
-        match peers {
-            Ok(peers) => Ok(listed(&peers).map(|peers| {
-                format!(
-                    "proxies are too old for single sign-on, and refuse its logins: {peers}; upgrade and restart \
-                     them before they get the new files of {}",
-                    host.shared_dir().display()
-                )
-            })),
-            Err(ClientError::Refused { is_unknown_route: true, .. }) => Err(failed(format!(
-                "the running proxy {name} is too old for single sign-on, so nothing was changed: restart it with the \
-                 current program, and repeat this command"
-            ))),
-            Err(ClientError::Unreachable { .. }) => {
-                Ok(Some(format!("{UNKNOWN}, because {name} is not running; {REMEDY}")))
-            }
-            Err(ClientError::TimedOut { .. }) => {
-                Ok(Some(format!("{UNKNOWN}, because the request to {name} timed out; {REMEDY}")))
-            }
-            Err(ClientError::Refused { .. } | ClientError::InvalidResponse { .. } | ClientError::Identity(_)) => {
-                Ok(Some(format!("{UNKNOWN}, because the admin listener of {name} refused; {REMEDY}")))
-            }
-        }
     }
 }

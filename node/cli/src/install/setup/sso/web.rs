@@ -5,7 +5,6 @@ use std::path::PathBuf;
 
 use clap::Args;
 use mesh_config::LoginUrl;
-use mesh_config::api::admin_api::Status;
 use mesh_config::api::sso::web::CALLBACK_PATH;
 
 use crate::install::certs::serve::SSO_FILE;
@@ -13,9 +12,7 @@ use crate::install::setup::host::Host;
 use crate::install::setup::node::{Proxy, values_in};
 use crate::install::setup::plan::{Content, Plan};
 use crate::install::setup::templates::quoted;
-use crate::install::setup::verify::Running;
-use crate::process::runtime::block_on;
-use crate::terminal::error::{CliError, failed, usage};
+use crate::terminal::error::{CliError, usage};
 use crate::terminal::input::read_input;
 
 const SECRET_FILE: &str = "sso-web-client-secret";
@@ -139,7 +136,6 @@ impl WebArgs {
                  --email, or set trusted_proxies at the ingress if a load balancer terminates TLS",
             )
         })?;
-        proxy.require_web_logins(plan)?;
         let url = LoginUrl {
             host: site.to_owned(),
             port,
@@ -167,28 +163,5 @@ impl Proxy {
             false => None,
         });
         ports.min_by_key(|port| *port != 443)
-    }
-
-    /// Fails if the running proxy would reject the keys, and with them all later changes of its config.
-    pub(in crate::install::setup) fn require_web_logins(
-        &self,
-        plan: &mut Plan,
-    ) -> Result<(), CliError> {
-        plan.for_peers =
-            "Proxies up to version 0.4.0 reject these files, so upgrade and restart them first.\n";
-        let common = &self.spec.common;
-        let status = async {
-            let client = Running::of(common).await.ok()?.client;
-            client.get::<Status>("/api/v1/status").await.ok()
-        };
-        // The same release has added this field and the keys.
-        if block_on(async { Ok(status.await) })?.is_some_and(|it| it.config_loads.is_none()) {
-            return Err(failed(format!(
-                "the running proxy {} is too old for logins at websites, so nothing was changed: restart it with the \
-                 current program, and repeat this command",
-                common.name
-            )));
-        }
-        Ok(())
     }
 }

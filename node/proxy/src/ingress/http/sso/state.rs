@@ -30,7 +30,7 @@ pub(super) struct LoginState {
     /// The provider must ask for the account, although it may have a session.
     pub(super) switch: bool,
     /// The provider has reported an outage before. It is omitted otherwise, because the secrets of a login derive from the
-    /// encoded state, and proxies up to version 0.5.0 must get the same ones.
+    /// encoded state, and proxies of version 0.6.0 must get the same ones.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_retry: bool,
 }

@@ -1,75 +1,84 @@
-//! A forward with all that the command accepts: ranges of ports, and UDP.
+//! A forward of one port or of a range, for TCP or UDP.
 
+use std::fmt;
 use std::net::SocketAddr;
 use std::str::FromStr;
 
 use mesh_proto::name::AgentRef;
 use mesh_proto::target::{DialTarget, IpProtocol, TargetRange, ports_from};
 
-use super::{ForwardSpec, InvalidSpec, Local, parse};
+use super::{InvalidSpec, Local, parse};
 use crate::Request;
 
 /// A forward of one local side, or of consecutive local ports. The local side has the protocol of the targets.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ForwardRange {
+#[non_exhaustive]
+pub struct ForwardSpec {
     /// The local side with the lowest port. [`Local::Tcp`] also holds the address of a UDP port.
-    pub first: Local,
+    pub local: Local,
     /// The number of local ports; 1 for a Unix socket.
     pub ports: u16,
+    /// The agent that dials the targets.
     pub agent: AgentRef,
     /// One target, or one for each port.
     pub targets: TargetRange,
 }
 
-impl ForwardRange {
+impl ForwardSpec {
+    /// Returns the protocol of the targets and of the local side.
     pub fn protocol(&self) -> IpProtocol {
         self.targets.first().protocol
     }
 
     /// Returns whether the operating system selects the port.
     pub fn has_free_port(&self) -> bool {
-        self.first
+        self.local
             .address()
             .is_some_and(|address| address.port() == 0)
     }
 
-    /// Returns the forward of the port that is `offset` above the first.
-    pub fn at(&self, offset: u16) -> ForwardSpec {
-        let local = match &self.first {
+    /// Returns the local side and the target of the port that is `offset` above the first.
+    pub fn at(&self, offset: u16) -> (Local, Request) {
+        let local = match &self.local {
             Local::Localhost(first) => Local::Localhost(first.saturating_add(offset)),
             Local::Tcp(first) => Local::Tcp(SocketAddr::new(
                 first.ip(),
                 first.port().saturating_add(offset),
             )),
-            Local::Unix(_) => self.first.clone(),
+            Local::Unix(_) => self.local.clone(),
         };
         let DialTarget { target, .. } = self.targets.at(offset);
         let agent = self.agent.clone();
-        let request = Request { agent, target };
-        ForwardSpec { local, request }
+        (local, Request { agent, target })
     }
 
-    /// Returns the forward of each port.
-    pub fn specs(&self) -> impl Iterator<Item = ForwardSpec> {
+    /// Returns the local side and the target of each port.
+    pub fn each_port(&self) -> impl Iterator<Item = (Local, Request)> {
         (0..self.ports).map(|offset| self.at(offset))
     }
 
     /// Returns the text of the whole local side, such as `127.0.0.1:5432-5440`.
     pub fn local_side(&self) -> String {
-        match self.first.address() {
+        match self.local.address() {
             Some(first) if self.ports > 1 => {
                 format!(
                     "{}-{}",
-                    self.first,
+                    self.local,
                     ports_from(first.port(), self.ports).end()
                 )
             }
-            Some(_) | None => self.first.to_string(),
+            Some(_) | None => self.local.to_string(),
         }
     }
 }
 
-impl FromStr for ForwardRange {
+impl fmt::Display for ForwardSpec {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}:{}/{}", self.local_side(), self.agent, self.targets)
+    }
+}
+
+impl FromStr for ForwardSpec {
     type Err = InvalidSpec;
 
     fn from_str(text: &str) -> Result<Self, InvalidSpec> {
@@ -83,6 +92,11 @@ mod tests {
 
     use super::*;
     use crate::spec::remote;
+
+    fn last_port(spec: &ForwardSpec) -> String {
+        let (local, Request { agent, target }) = spec.each_port().last().unwrap();
+        format!("{local}:{agent}/{target}")
+    }
 
     /// Each entry has a text, its local side, and the forward of its last port.
     #[test]
@@ -120,10 +134,10 @@ mod tests {
             ),
             ("unix:/a-1:a1/udp:53", "unix:/a-1", "unix:/a-1:a1/udp:53"),
         ] {
-            let range: ForwardRange = text.parse().unwrap();
+            let range: ForwardSpec = text.parse().unwrap();
             assert_eq!(range.protocol(), IpProtocol::Tcp, "{text}");
             assert_eq!(range.local_side(), local);
-            assert_eq!(range.specs().last().unwrap().to_string(), last);
+            assert_eq!(last_port(&range), last);
         }
     }
 
@@ -134,9 +148,9 @@ mod tests {
             ("0:a1/udp:service:dns", "localhost:0:a1/service:dns"),
             ("[::]:1-3:a1/udp:rtp:11-13", "[::]:3:a1/rtp:13"),
         ] {
-            let range: ForwardRange = text.parse().unwrap();
+            let range: ForwardSpec = text.parse().unwrap();
             assert_eq!(range.protocol(), IpProtocol::Udp, "{text}");
-            assert_eq!(range.specs().last().unwrap().to_string(), last);
+            assert_eq!(last_port(&range), last);
         }
     }
 
@@ -171,16 +185,14 @@ mod tests {
             ("53:a1/udp:unix:/a", "not reached by UDP"),
             ("53:a1/udp:10.0.0.7", "the port is missing"),
         ] {
-            let error = text.parse::<ForwardRange>().unwrap_err();
+            let error = text.parse::<ForwardSpec>().unwrap_err();
             assert!(error.why.contains(why), "{error}");
         }
     }
 
     #[test]
-    fn types_for_one_stream_reject_ranges_and_udp() {
+    fn the_remote_side_of_a_stream_rejects_ranges_and_udp() {
         for (error, why) in [
-            ("1-2:a1/db:1".parse::<ForwardSpec>().err(), "one port"),
-            ("1:a1/udp:dns:53".parse::<ForwardSpec>().err(), "UDP"),
             (remote("a1/db:1-2").err(), "one port"),
             (remote("a1/udp:dns:53").err(), "mesh forward 5353:a1/udp:"),
             (remote("a1/dns:53/udp").err(), "mesh forward 5353:a1/udp:"),
