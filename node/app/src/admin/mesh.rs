@@ -6,7 +6,7 @@ use axum::http::StatusCode;
 use axum::{Extension, Json};
 use mesh_config::api::admin_api::{
     AccessDecision, AccessRequest, DetailedExplanation, ExplainRequest, Peer, Route, SiteList,
-    SitesQuery, StreamList, StreamsQuery, TrafficQuery, TrafficTable, UserIngress,
+    SitesQuery, Streams, StreamsQuery, TrafficQuery, TrafficTable, UserIngress,
 };
 use mesh_proto::actor::{Actor, UserAttributes};
 use mesh_proto::grant::Permission;
@@ -116,13 +116,13 @@ async fn user_ingresses(api: Api) -> ApiResult<Json<Vec<UserIngress>>> {
 #[utoipa::path(
     get, path = "/api/v1/streams", tag = "streams", operation_id = "streams",
     params(StreamsQuery),
-    responses((status = 200, description = "The streams, in the requested order", body = StreamList))
+    responses((status = 200, description = "The streams, in the requested order", body = Streams))
 )]
 async fn streams(
     api: Api,
     Extension(view): Extension<View>,
     query: Result<Query<StreamsQuery>, QueryRejection>,
-) -> ApiResult<Json<StreamList>> {
+) -> ApiResult<Json<Streams>> {
     Ok(Json(
         api.proxy()?
             .streams(&view, &query?.0)

@@ -2,7 +2,7 @@
 
 use clap::Args;
 use mesh_config::api::admin_api::{
-    Coverage, MeshStreams, MeshTraffic, StreamList, StreamOrder, StreamsQuery, TrafficGroup,
+    Coverage, MeshStreams, MeshTraffic, StreamOrder, Streams, StreamsQuery, TrafficGroup,
     TrafficQuery, TrafficTable,
 };
 use serde::Serialize;
@@ -69,7 +69,7 @@ pub fn run(args: &StreamsArgs) -> Result<(), CliError> {
         limit: Some(args.limit),
     };
     let path = with_query("streams", &query);
-    show(args, &path, |report: &Scoped<StreamList, MeshStreams>| {
+    show(args, &path, |report: &Scoped<Streams, MeshStreams>| {
         report.text(
             |list| text(list, false),
             |mesh| {
@@ -134,11 +134,10 @@ fn totals_text(by: TrafficGroup, totals: &TrafficTable, coverage: Option<&Covera
     format!("{table}\n{shown} of {count} shown, since the start of {which} proxy\n")
 }
 
-fn text(streams: &StreamList, has_proxies: bool) -> String {
+fn text(streams: &Streams, has_proxies: bool) -> String {
     let mut text = String::new();
     if !streams.streams.is_empty() {
-        let rows = streams.streams.iter().map(|listed| {
-            let stream = &listed.report;
+        let rows = streams.streams.iter().map(|stream| {
             [
                 stream.id.to_string(),
                 stream.principal.clone(),
@@ -148,11 +147,11 @@ fn text(streams: &StreamList, has_proxies: bool) -> String {
                 span(stream.age_seconds),
                 bytes(stream.sent_bytes),
                 bytes(stream.received_bytes),
-                listed.resumption.as_deref().unwrap_or("plain").to_owned(),
-                or_dash(listed.sent_bytes_per_second.map(bytes)),
-                or_dash(listed.received_bytes_per_second.map(bytes)),
-                or_dash(listed.client.as_ref()),
-                listed
+                stream.resumption.clone(),
+                bytes(stream.sent_bytes_per_second),
+                bytes(stream.received_bytes_per_second),
+                or_dash(stream.client.as_ref()),
+                stream
                     .proxy
                     .clone()
                     .filter(|_| has_proxies)
@@ -188,28 +187,26 @@ fn text(streams: &StreamList, has_proxies: bool) -> String {
 
 #[cfg(test)]
 mod tests {
-    use mesh_config::api::admin_api::Streams;
     use serde_json::json;
 
     use super::*;
 
     #[test]
-    fn answers_with_and_without_resumption_are_shown() {
-        let older = json!({
+    fn the_resumption_of_each_stream_is_shown() {
+        let plain = json!({
             "id": 7, "principal": "user:alice", "claimed": null, "agent": "a1", "target": "127.0.0.1:22", "path": "local",
             "session": 1, "peer": null, "trace": "ab", "age_seconds": 1.5, "sent_bytes": 2, "received_bytes": 3,
+            "resumption": "plain", "sent_bytes_per_second": 4, "received_bytes_per_second": 5,
         });
-        let mut newer = older.clone();
-        newer["resumption"] = json!("resumed");
-        let answer = json!({"open": 2, "fitting": 2, "streams": [older, newer]});
-        let list: StreamList = serde_json::from_str(&answer.to_string()).unwrap();
+        let mut resumed = plain.clone();
+        resumed["resumption"] = json!("resumed");
+        let answer = json!({"open": 2, "fitting": 2, "streams": [plain, resumed]});
+        let list: Streams = serde_json::from_str(&answer.to_string()).unwrap();
         let shown = text(&list, false);
         let column: Vec<_> = (shown.lines().skip(1).take(2))
             .filter_map(|line| line.split_whitespace().nth(8))
             .collect();
         assert_eq!(column, ["plain", "resumed"]);
         assert_eq!(serde_json::to_value(&list).unwrap(), answer);
-        let released: Streams = serde_json::from_value(answer).unwrap();
-        assert_eq!(released.streams[1], list.streams[1].report);
     }
 }

@@ -2,9 +2,7 @@
 
 use std::cmp::Reverse;
 
-use mesh_config::api::admin_api::{
-    ListedStream, StreamList, StreamOrder, StreamReport, StreamsQuery,
-};
+use mesh_config::api::admin_api::{StreamOrder, StreamReport, Streams, StreamsQuery};
 use mesh_proto::grant::{AgentPattern, PrincipalPattern};
 use mesh_proto::wire::ResumeAnswer;
 
@@ -20,7 +18,7 @@ const STREAMS_MAX: usize = 10_000;
 
 impl ProxyReporter {
     /// The open streams that match the request, in the requested order.
-    pub fn streams(&self, view: &View, query: &StreamsQuery) -> Result<StreamList, InvalidQuery> {
+    pub fn streams(&self, view: &View, query: &StreamsQuery) -> Result<Streams, InvalidQuery> {
         self.select_streams(view, query, StreamSelection::All)
     }
 
@@ -29,7 +27,7 @@ impl ProxyReporter {
         view: &View,
         query: &StreamsQuery,
         selection: StreamSelection,
-    ) -> Result<StreamList, InvalidQuery> {
+    ) -> Result<Streams, InvalidQuery> {
         let own = &self.settings.cluster;
         let agent: Option<AgentPattern> =
             parse(query.agent.as_ref()).map_err(InvalidQuery::Agent)?;
@@ -82,25 +80,43 @@ impl ProxyReporter {
         }
         found.sort_by_key(|(key, id, _)| (*key, *id));
         found.truncate(limit);
-        Ok(StreamList {
+        Ok(Streams {
             open,
             fitting,
             streams: found
                 .iter()
-                .map(|(_, id, stream)| self.listed(*id, stream))
+                .map(|(_, id, stream)| self.stream_report(*id, stream))
                 .collect(),
         })
     }
 
-    fn listed(&self, id: u64, stream: &OpenStream) -> ListedStream {
-        let (request, [sent, received]) = (&stream.request, self.router.streams.rates(stream));
-        ListedStream {
-            report: report(id, stream),
-            resumption: Some(resumption(stream).into()),
-            client: request.client_address().map(|it| it.to_string()),
+    fn stream_report(&self, id: u64, stream: &OpenStream) -> StreamReport {
+        let request = &stream.request;
+        let totals = stream.totals().unwrap_or_default();
+        let (path, connection, peer) = match &stream.path {
+            StreamPath::Agent(connection) => ("local", Some(*connection), None),
+            StreamPath::Peer(peer) => ("peer", None, Some(peer.to_string())),
+            StreamPath::Direct(_) => ("local", None, None),
+        };
+        let [sent_bytes_per_second, received_bytes_per_second] = self.router.streams.rates(stream);
+        StreamReport {
+            id,
+            principal: request.principal.to_string(),
+            claimed: request.claimed.as_ref().map(ToString::to_string),
+            agent: request.agent.to_string(),
+            target: request.dial_target().to_string(),
+            path: path.into(),
+            session: connection,
+            peer,
+            trace: request.trace.id().to_string(),
+            age_seconds: stream.since.elapsed().as_secs_f64(),
+            sent_bytes: totals.sent_bytes,
+            received_bytes: totals.received_bytes,
+            resumption: resumption(stream).into(),
+            client: request.client_address().map(|address| address.to_string()),
             site: stream.site().as_deref().map(str::to_owned),
-            sent_bytes_per_second: Some(sent),
-            received_bytes_per_second: Some(received),
+            sent_bytes_per_second,
+            received_bytes_per_second,
             proxy: None,
         }
     }
@@ -116,29 +132,5 @@ fn resumption(stream: &OpenStream) -> &'static str {
         None => "plain",
         Some(ResumeAnswer::Ticket(_)) => "resumable",
         Some(ResumeAnswer::Received(_)) => "resumed",
-    }
-}
-
-fn report(id: u64, stream: &OpenStream) -> StreamReport {
-    let request = &stream.request;
-    let totals = stream.totals().unwrap_or_default();
-    let (path, connection, peer) = match &stream.path {
-        StreamPath::Agent(connection) => ("local", Some(*connection), None),
-        StreamPath::Peer(peer) => ("peer", None, Some(peer.to_string())),
-        StreamPath::Direct(_) => ("local", None, None),
-    };
-    StreamReport {
-        id,
-        principal: request.principal.to_string(),
-        claimed: request.claimed.as_ref().map(ToString::to_string),
-        agent: request.agent.to_string(),
-        target: request.dial_target().to_string(),
-        path: path.into(),
-        session: connection,
-        peer,
-        trace: request.trace.id().to_string(),
-        age_seconds: stream.since.elapsed().as_secs_f64(),
-        sent_bytes: totals.sent_bytes,
-        received_bytes: totals.received_bytes,
     }
 }

@@ -50,46 +50,6 @@ pub struct Streams {
     pub streams: Vec<StreamReport>,
 }
 
-/// The streams that are open at a proxy, and whether they can resume: `GET /api/v1/streams`
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
-#[schema(as = Streams)]
-pub struct StreamList {
-    /// The number of all open streams.
-    pub open: usize,
-    /// The number of open streams that match the query. The list may be shorter, because it has a limit.
-    pub fitting: usize,
-    /// The streams, in the requested order.
-    pub streams: Vec<ListedStream>,
-}
-
-/// An open stream of a dial, and whether it can resume.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
-#[schema(as = StreamReport)]
-pub struct ListedStream {
-    #[serde(flatten)]
-    #[schema(inline)]
-    pub report: StreamReport,
-    /// `plain` if the stream ends with its path, `resumable` on the first path of one that does not, and `resumed` on a
-    /// later path. Proxies of version 0.1.0 omit it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub resumption: Option<String>,
-    /// The IP address of the client that caused the dial, if this proxy knows it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub client: Option<String>,
-    /// The site that the stream serves, if the client arrived at this proxy.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub site: Option<String>,
-    /// The rate to the target in the last sample, of 2 s. Proxies of version 0.2.0 omit the rates.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub sent_bytes_per_second: Option<u64>,
-    /// The rate from the target in the last sample.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub received_bytes_per_second: Option<u64>,
-    /// The proxy at which the client has arrived. Only in an answer for the whole mesh.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub proxy: Option<String>,
-}
-
 /// An open stream of a dial.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct StreamReport {
@@ -118,4 +78,20 @@ pub struct StreamReport {
     pub sent_bytes: u64,
     /// The number of bytes received from the target.
     pub received_bytes: u64,
+    /// `plain` if the stream ends with its path, `resumable` on the first path of one that does not, and `resumed` on a
+    /// later path.
+    pub resumption: String,
+    /// The IP address of the client that caused the dial, if this proxy knows it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub client: Option<String>,
+    /// The site that the stream serves, if the client arrived at this proxy.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub site: Option<String>,
+    /// The rate to the target in the last sample, of 2 s.
+    pub sent_bytes_per_second: u64,
+    /// The rate from the target in the last sample.
+    pub received_bytes_per_second: u64,
+    /// The proxy at which the client has arrived. Only in an answer for the whole mesh.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub proxy: Option<String>,
 }

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::{
-    AccessDecision, Agents, Explanation, Problem, SiteEntry, Status, Step, StreamList, TrafficTable,
+    AccessDecision, Agents, Explanation, Problem, SiteEntry, Status, Step, Streams, TrafficTable,
 };
 
 /// The proxies whose data an answer contains, and those whose data it lacks.
@@ -115,7 +115,7 @@ pub struct MeshStreams {
     /// Each stream is listed once, by the proxy at which its client has arrived.
     #[serde(flatten)]
     #[schema(inline)]
-    pub list: StreamList,
+    pub list: Streams,
     /// Which proxies have answered.
     pub coverage: Coverage,
 }

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use mesh_config::api::admin_api::{
-    MeshStreams, MeshTraffic, StreamList, StreamOrder, StreamsQuery, TrafficQuery, TrafficRow,
+    MeshStreams, MeshTraffic, StreamOrder, Streams, StreamsQuery, TrafficQuery, TrafficRow,
     TrafficTable,
 };
 
@@ -29,20 +29,19 @@ impl ProxyReporter {
     ) -> Result<MeshStreams, InvalidQuery> {
         let mut list = self.select_streams(reader.view, query, StreamSelection::Arrived)?;
         name_streams(&mut list, self.settings.name.as_str());
-        let add = |peer: &str, mut part: StreamList| {
+        let add = |peer: &str, mut part: Streams| {
             name_streams(&mut part, peer);
             list.open = list.open.saturating_add(part.open);
             list.fitting = list.fitting.saturating_add(part.fitting);
             list.streams.append(&mut part.streams);
-            list.streams.sort_by(|first, second| {
-                let (a, b) = (&first.report, &second.report);
+            list.streams.sort_by(|a, b| {
                 let order = match query.sort.unwrap_or_default() {
                     StreamOrder::Bytes => (b.sent_bytes.saturating_add(b.received_bytes))
                         .cmp(&a.sent_bytes.saturating_add(a.received_bytes)),
                     StreamOrder::Oldest => b.age_seconds.total_cmp(&a.age_seconds),
                     StreamOrder::Newest => a.age_seconds.total_cmp(&b.age_seconds),
                 };
-                order.then_with(|| (&first.proxy, a.id).cmp(&(&second.proxy, b.id)))
+                order.then_with(|| (&a.proxy, a.id).cmp(&(&b.proxy, b.id)))
             });
             list.streams.truncate(streams::limit(query));
         };
@@ -82,7 +81,7 @@ impl ProxyReporter {
     }
 }
 
-fn name_streams(list: &mut StreamList, proxy: &str) {
+fn name_streams(list: &mut Streams, proxy: &str) {
     for stream in &mut list.streams {
         stream.proxy = Some(proxy.to_owned());
     }

@@ -112,7 +112,7 @@ async fn the_list_of_open_streams_keeps_its_limit() {
             .streams(&crate::report::View::Everything, &query)
             .unwrap();
         assert_eq!((report.fitting, report.streams.len()), (3, listed));
-        assert_eq!(report.streams[0].resumption.as_deref(), Some("plain"));
+        assert_eq!(report.streams[0].resumption, "plain");
     }
     drop(open);
     mesh.stop().await;
