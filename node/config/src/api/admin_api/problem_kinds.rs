@@ -110,8 +110,7 @@ kinds! {
     /// `proxy.state_dir` is full, read-only or owned by another user, or has a damaged file. The proxy keeps serving
     /// and retries every minute.
     StateDir = "state_dir", Proxy;
-    /// Other proxies are down or not connected, or are too old for the [single
-    /// sign-on](../start/setup.md#what-mesh-setup-sso-changes) that this proxy publishes.
+    /// Other proxies are down or not connected.
     Peers = "peers", Proxy;
     /// The proxies of a group have different [generations](../operate/upgrading.md#canaries-and-generations).
     Generation = "generation", Proxy;
