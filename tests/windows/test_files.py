@@ -73,10 +73,10 @@ class Encodings(fleet.Case):
                 self.mesh("status", f"--admin=http://{admin}", "--token-file=tokens.txt")
                 agent.kill()
 
-    def test_backslash_in_double_quotes_is_explained(self):
+    def test_backslash_in_double_quotes_is_an_error(self):
         (self.dir / "agent.toml").write_text('join = "C:\\Users\\me\\a1.join"\n')
         refusal = self.mesh("config", "check", "--config", "agent.toml", status=2).err
-        self.assert_contains(refusal, "agent.toml:1", "single quotes")
+        self.assert_contains(refusal, "agent.toml:1", "not valid TOML")
 
 
 class Log(fleet.Case):

@@ -9,7 +9,6 @@ use std::sync::Arc;
 use mesh_io::message;
 
 use super::format::Format;
-use super::lookalikes::lookalike;
 use super::tolerance::{LostFile, Tolerable};
 
 /// The most errors that one load lists.
@@ -288,21 +287,16 @@ impl Report {
     }
 }
 
-/// Quotes a text of the user, escaped and truncated for a message. If it contains a character that is
-/// easily mistaken for another one, the name of that character follows.
+/// Quotes a text of the user, escaped and truncated for a message.
 pub(super) fn quoted(text: &str) -> String {
     const CHARS_MAX: usize = 80;
     let text = &message::without_keys(text);
-    let mut quoted = if text.chars().nth(CHARS_MAX).is_none() {
+    if text.chars().nth(CHARS_MAX).is_none() {
         format!("{text:?}")
     } else {
         let cut: String = text.chars().take(CHARS_MAX).collect();
         format!("{cut:?}…")
-    };
-    if let Some(name) = lookalike(text) {
-        quoted += &format!(" (with {name})");
     }
-    quoted
 }
 
 /// Returns the entry of `known` of which `word` is most likely a misspelling, in any letter case.
@@ -453,6 +447,6 @@ mod tests {
     fn quotes_are_escaped_and_cut() {
         assert_eq!(quoted("a\n\"b\""), r#""a\n\"b\"""#);
         assert!(quoted(&"x".repeat(1000)).chars().count() < 90);
-        assert_eq!(quoted("a1\u{a0}"), "\"a1\\u{a0}\" (with a no-break space)");
+        assert_eq!(quoted("a1\u{a0}"), "\"a1\\u{a0}\"");
     }
 }

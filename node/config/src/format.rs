@@ -3,8 +3,6 @@
 use std::borrow::Cow;
 use std::path::Path;
 
-use toml::de::DeTable;
-
 use super::sections::ROOT;
 
 /// The syntax of a config file.
@@ -17,7 +15,7 @@ pub enum Format {
 }
 
 impl Format {
-    /// Returns the format that the ending of a file's name suggests.
+    /// Returns the format of a file, which the ending of its name decides.
     pub fn of_name(path: &Path) -> Self {
         let ending = path.extension().unwrap_or_default().to_ascii_lowercase();
         match ending.to_str() {
@@ -25,16 +23,6 @@ impl Format {
             Some("json") => Self::Json,
             _ => Self::Toml,
         }
-    }
-
-    /// Returns the format of a file. Valid TOML is TOML under any name, unless it has no key to show that.
-    pub(super) fn of(path: &Path, text: &str) -> Self {
-        let named = Self::of_name(path);
-        if named != Self::Toml && DeTable::parse(text).is_ok_and(|root| !root.get_ref().is_empty())
-        {
-            return Self::Toml;
-        }
-        named
     }
 
     pub fn name(self) -> &'static str {

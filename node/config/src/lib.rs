@@ -19,7 +19,7 @@
 //! | `layers`, `files`, `include`, `environment`, `origins` | merges the layers, and keeps the origin of each value |
 //! | `input`, `syntax`, `parse` | reads files, and checks syntax, keys and types |
 //! | `format`, `yaml` | the formats besides TOML |
-//! | `checker`, `errors`, `lookalikes`, `templates` | collects errors and warnings |
+//! | `checker`, `errors`, `templates` | collects errors and warnings |
 //! | `tolerance` | the errors despite which an agent starts |
 //! | `schema` | the keys as JSON Schema |
 //! | `show`, `annotate` | the effective configuration, with the origin of each value |
@@ -79,7 +79,6 @@ mod layers;
 mod lifetimes;
 mod load;
 mod loaded;
-mod lookalikes;
 mod origins;
 mod parse;
 mod plan;

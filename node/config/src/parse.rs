@@ -39,25 +39,27 @@ pub(super) fn file(
         path: path.clone(),
         line: Some(1 + line_ends.partition_point(|end| *end < offset)),
     };
-    let (root, syntax_errors) = match Format::of(path, text) {
+    let (root, syntax_errors) = match Format::of_name(path) {
         Format::Toml => {
             let (root, errors) = DeTable::parse_recoverable(text);
             if !errors.is_empty() && yaml::is_config(text) {
-                let place = Place::File {
-                    path: path.clone(),
-                    line: None,
-                };
                 let what = "is YAML or JSON, but a file with this name is read as TOML";
                 let remedy =
                     "give it a name that ends in .yaml, .yml or .json, or write it in TOML";
-                report.incomplete = true;
-                report.error(place, "", what, remedy);
+                report_wrong_ending(path, what, remedy, report);
                 return Map::new();
             }
-            syntax::report_errors(text, root.get_ref(), &errors, &place_at, report);
+            syntax::report_errors(root.get_ref(), &errors, &place_at, report);
             (root.into_inner(), errors)
         }
         format @ (Format::Yaml | Format::Json) => {
+            if DeTable::parse(text).is_ok_and(|root| !root.get_ref().is_empty()) {
+                let name = format.name();
+                let what = format!("is TOML, but a file with this name is read as {name}");
+                let remedy = format!("give it a name that ends in .toml, or write it in {name}");
+                report_wrong_ending(path, &what, &remedy, report);
+                return Map::new();
+            }
             report.formats.insert(path.clone(), format);
             (yaml::table(text, format, &place_at, report), Vec::new())
         }
@@ -70,6 +72,16 @@ pub(super) fn file(
         report,
     };
     converter.table(&root, ROOT.keys(), "")
+}
+
+/// Reports a file in another format than its name has, in place of an error for each line.
+fn report_wrong_ending(path: &Arc<Path>, what: &str, remedy: &str, report: &mut Report) {
+    let place = Place::File {
+        path: path.clone(),
+        line: None,
+    };
+    report.incomplete = true;
+    report.error(place, "", what, remedy);
 }
 
 /// Parses a variable or flag that sets the key at `steps`; returns the full key and the value. The text

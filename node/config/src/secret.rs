@@ -11,7 +11,6 @@ use std::path::{Path, PathBuf};
 use aws_lc_rs::digest;
 use mesh_proto::name::TokenName;
 
-use super::lookalikes::lookalike;
 use super::templates;
 
 /// The most tokens that one file may hold.
@@ -414,11 +413,11 @@ fn check_characters(token: &str) -> Result<(), (String, String)> {
     if token.bytes().all(|byte| byte.is_ascii_graphic()) {
         return Ok(());
     }
-    let name = lookalike(token).unwrap_or(if token.contains([' ', '\t']) {
+    let name = if token.contains([' ', '\t']) {
         "a space"
     } else {
         "a character"
-    });
+    };
     Err((
         format!("the token has {name} that a header cannot carry"),
         with_generator("use printable ASCII without spaces, for example from"),

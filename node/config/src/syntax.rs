@@ -1,4 +1,4 @@
-//! Syntax errors of TOML files, worded for users.
+//! Syntax errors of TOML files.
 
 use std::ops::Range;
 use std::path::Path;
@@ -6,9 +6,8 @@ use std::path::Path;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue, Error};
 
-use super::errors::{ConfigErrors, Place, Report, quoted, truncated, without_password};
+use super::errors::{ConfigErrors, Place, Report, quoted, truncated};
 use super::key::full_key;
-use super::lookalikes::lookalike;
 
 /// The remedy for a path of Windows in double quotes.
 pub(super) const BACKSLASH_REMEDY: &str =
@@ -37,13 +36,15 @@ pub fn parse_table<'a>(path: &Path, text: &'a str) -> Result<DeTable<'a>, Config
         line: text.get(..offset).map(|before| before.split('\n').count()),
     };
     let mut report = Report::default();
-    report_errors(text, root.get_ref(), &errors, &place_at, &mut report);
+    report_errors(root.get_ref(), &errors, &place_at, &mut report);
     ConfigErrors::new(report.errors).map_or(Ok(root.into_inner()), Err)
 }
 
-/// Reports the `errors` from which the parser recovered when it read `text` as `root`.
+/// Reports the `errors` from which the parser recovered when it read `root`.
+///
+/// An error has the parser's message and the number of its line. It never has the text of that line, which the
+/// parser's own `Display` quotes, and which may contain a secret.
 pub(super) fn report_errors(
-    text: &str,
     root: &DeTable<'_>,
     errors: &[Error],
     place_at: &dyn Fn(usize) -> Place,
@@ -61,29 +62,19 @@ pub(super) fn report_errors(
     errors.sort_by_key(|(span, _)| span.start);
     let mut last_place = None;
     for (span, message) in errors {
-        let (value, key) = damaged
+        let key = damaged
             .get(damaged.partition_point(|(at, _)| at.end < span.start))
             .filter(|(at, _)| at.start <= span.start)
-            .map(|(at, key)| (text.get(at.clone()).unwrap_or_default(), key.as_str()))
-            .unwrap_or_default();
-        let is_duplicate = message == "duplicate key";
-        report.incomplete |= key.is_empty() && !is_duplicate;
+            .map_or("", |(_, key)| key);
+        report.incomplete |= key.is_empty();
         // The parser often reports several errors for one mistake, so only the first one of a line is
         // reported.
         let place = place_at(span.start);
         if last_place.replace(place.clone()).as_ref() == Some(&place) {
             continue;
         }
-        let (what, remedy) = if is_duplicate {
-            let name = quoted(text.get(span).unwrap_or_default());
-            (
-                format!("the key {name} is written twice"),
-                "remove one of them".to_owned(),
-            )
-        } else {
-            explain(message, value, line_at(text, span.start))
-        };
-        report.error(place, key, what, remedy);
+        let what = format!("not valid TOML ({})", truncated(message));
+        report.error(place, key, what, "correct the line");
     }
     report
         .invalid_keys
@@ -128,58 +119,4 @@ fn find_damaged(
             find_damaged(inner, &format!("{key}[{index}]"), errors, found);
         }
     }
-}
-
-pub(super) fn line_at(text: &str, offset: usize) -> &str {
-    let before = text.get(..offset).unwrap_or_default();
-    let start = before.rfind('\n').map_or(0, |at| at + 1);
-    text[start..].lines().next().unwrap_or_default()
-}
-
-/// Returns the problem and the remedy for a syntax error in `line`. `value` is the text that caused it,
-/// or empty if the error does not concern a value.
-fn explain(message: &str, value: &str, line: &str) -> (String, String) {
-    if line.trim_start().starts_with("```") {
-        return (
-            "not TOML but the fence of a code block".to_owned(),
-            "remove the line".to_owned(),
-        );
-    }
-    if let Some(name) = lookalike(line) {
-        return (
-            format!("not valid TOML ({})", truncated(message)),
-            format!("the line has {name}: write a plain character"),
-        );
-    }
-    if line.contains('\\')
-        && ["escape", "unicode"]
-            .iter()
-            .any(|word| message.contains(word))
-    {
-        return (
-            "not valid TOML (a backslash in double quotes begins an escape)".to_owned(),
-            BACKSLASH_REMEDY.to_owned(),
-        );
-    }
-    // The parser guesses the type of an unquoted text and explains that guess, which misleads.
-    let bare = [
-        "string values must be quoted",
-        "invalid float",
-        "invalid boolean",
-        "invalid integer",
-        "invalid datetime",
-    ];
-    if !value.is_empty() && bare.iter().any(|start| message.starts_with(start)) {
-        return (
-            format!(
-                "{} is not a TOML value",
-                truncated(&without_password(value).escape_debug().to_string())
-            ),
-            "put a string in quotes; write numbers, true and false without".to_owned(),
-        );
-    }
-    (
-        format!("not valid TOML ({})", truncated(message)),
-        "correct the line".to_owned(),
-    )
 }

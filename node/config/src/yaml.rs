@@ -12,9 +12,7 @@ use toml::de::{DeArray, DeTable, DeValue};
 use super::errors::{ERRORS_MAX, Place, Report, quoted, truncated};
 use super::format::Format;
 use super::key::full_key;
-use super::lookalikes::lookalike;
 use super::sections::ROOT;
-use super::syntax::line_at;
 
 /// The deepest nesting, also after aliases are expanded. The deepest key needs five levels.
 const LEVELS_MAX: usize = 32;
@@ -102,7 +100,7 @@ impl<'t> YamlReader<'t, '_> {
         let offset = root.span().start;
         let DeValue::Table(table) = root.into_inner() else {
             let what = format!("is not a table of keys in {}", self.format.name());
-            return self.syntax_error(offset, &what, r#"write keys such as role = "proxy""#);
+            return self.abort(offset, &what, r#"write keys such as role = "proxy""#);
         };
         // Templates often end with the separator of documents, after which there is an empty one.
         while let Some((event, span)) = self.event()? {
@@ -129,7 +127,7 @@ impl<'t> YamlReader<'t, '_> {
                             "indent with spaces, and put a value in quotes if it begins with a symbol such as * or @"
                         }
                     };
-                    return self.syntax_error(offset(error.marker()), &what, remedy);
+                    return self.abort(offset(error.marker()), &what, remedy);
                 }
             };
             if event.is_node()
@@ -305,24 +303,6 @@ impl<'t> YamlReader<'t, '_> {
             self.report
                 .error((self.place_at)(offset), key, what, remedy);
         }
-    }
-
-    /// Like [`Self::abort`], with a better remedy if the line looks pasted from a page.
-    fn syntax_error<T>(
-        &mut self,
-        offset: usize,
-        what: &str,
-        remedy: &str,
-    ) -> Result<T, Unparsable> {
-        let line = line_at(self.text, offset);
-        if line.trim_start().starts_with("```") {
-            return self.abort(offset, what, "remove the fence of the code block");
-        }
-        if let Some(name) = lookalike(line) {
-            let remedy = format!("the line has {name}: write a plain character");
-            return self.abort(offset, what, &remedy);
-        }
-        self.abort(offset, what, remedy)
     }
 
     fn abort<T>(&mut self, offset: usize, what: &str, remedy: &str) -> Result<T, Unparsable> {

@@ -51,7 +51,7 @@ fn clients_accept_the_tokens_file_of_the_node() -> Result {
     for (text, expected) in [
         (
             format!("\n{TOKEN}\u{a0}{TOKEN}"),
-            "line 2: the token has a no-break space",
+            "line 2: the token has a character that a header cannot carry",
         ),
         (String::new(), "line 1: there is no token in the file"),
     ] {

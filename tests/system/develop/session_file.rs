@@ -73,7 +73,7 @@ fn errors_of_a_session_file_name_the_line() -> Result {
     laptop.exits(DEV, START, 2, "no workload is named")?;
     for (text, message) in [
         ("", "workload is missing"),
-        ("workload = a1/web", "put a string in quotes"),
+        ("workload = a1/web", "string values must be quoted"),
         (
             "workload = '--trust'",
             "toml:1: workload: write AGENT/WORKLOAD",

@@ -50,9 +50,18 @@ fn errors_name_lines_but_no_tokens() {
 fn unexpected_characters_are_named() {
     for (line, what) in [
         (format!("\"ci:{A}\""), "the line begins with a quote"),
-        (format!("ci:“{A}”"), "has a typographic quote"),
-        (format!("ci:{A}\u{a0}{B}"), "has a no-break space"),
-        (format!("ci:{A}\u{200b}"), "has an invisible character"),
+        (
+            format!("ci:“{A}”"),
+            "has a character that a header cannot carry",
+        ),
+        (
+            format!("ci:{A}\u{a0}{B}"),
+            "has a character that a header cannot carry",
+        ),
+        (
+            format!("ci:{A}\u{200b}"),
+            "has a character that a header cannot carry",
+        ),
         (format!("ci:{A} # for builds"), "has a space"),
         (format!("ci:{A}é"), "has a character"),
     ] {
@@ -93,7 +102,10 @@ fn clients_read_both_kinds_of_token_files() {
     for (text, expected) in [
         (String::new(), "there is no token"),
         ("# none yet\n".to_owned(), "there is no token"),
-        (format!("{A}\u{a0}{B}"), "a no-break space"),
+        (
+            format!("{A}\u{a0}{B}"),
+            "a character that a header cannot carry",
+        ),
         (format!("{A}\n{B}\n"), "there is no `:`"),
     ] {
         let fault = presented(&text).unwrap_err();

@@ -57,7 +57,6 @@ fn all_formats_give_the_same_settings() {
             &format!("\u{feff}{}", yaml.replace('\n', "\r\n")),
         ),
         ("node.json", json),
-        ("toml.yaml", toml),
         ("main.toml", "include = 'node.json'"),
     ] {
         assert_eq!(effective(name, text), expected, "{name}");
@@ -142,8 +141,8 @@ fn errors_have_the_line_and_the_syntax_of_their_file() {
         ("{\n\"role\": \"proxy\"}", "write \"tls\": { … } with ca"),
         ("{\n\"role\": \"proxy\"", "not valid JSON ("),
         ("\n", "n.json:1: is empty"),
-        ("```json\n{}", "remove the fence"),
-        ("role:\u{a0}proxy", "the line has a no-break space"),
+        ("```json\n{}", "n.json:1: not valid JSON ("),
+        ("role:\u{a0}proxy", "n.json:1: is not a table of keys"),
         ("[1, 2]", "n.json:1: is not a table of keys in JSON"),
     ] {
         let shown = without_directory(&files, &load(&files, "n.json", text).unwrap_err());
@@ -212,6 +211,37 @@ fn yaml_under_another_ending_gets_one_error() {
     }
     let typo = load(&files, "n.toml", "role: 'proxy'\n[tls]\nca = 'ca.pem'\n").unwrap_err();
     assert!(typo.to_string().contains("n.toml:1: not valid TOML"));
+}
+
+#[test]
+fn toml_under_another_ending_gets_one_error() {
+    let files = Files::new();
+    for (name, format) in [("n.yaml", "YAML"), ("n.YML", "YAML"), ("n.json", "JSON")] {
+        let errors = load(&files, name, "role = 'proxy'\n[tls]\nca = 'ca.pem'\n").unwrap_err();
+        assert_eq!(
+            without_directory(&files, &errors),
+            format!(
+                "{name}: is TOML, but a file with this name is read as {format}: \
+                 give it a name that ends in .toml, or write it in {format}"
+            )
+        );
+    }
+}
+
+#[test]
+fn a_syntax_error_has_the_number_of_its_line_without_the_text() {
+    let files = Files::new();
+    for (name, text) in [
+        ("n.toml", "\nstore.url = hunter2"),
+        ("n.toml", "\nstore.url = \"etcd://root:hunter2@db"),
+        ("n.toml", "\nstore.url = \"hunter2\\q\""),
+        ("n.yaml", "\nstore: {url: \"hunter2\\q\"}"),
+    ] {
+        let shown = without_directory(&files, &load(&files, name, text).unwrap_err());
+        assert!(shown.contains(&format!("{name}:2: ")), "{shown}");
+        assert!(shown.contains("not valid "), "{shown}");
+        assert!(!shown.contains("hunter2"), "{shown}");
+    }
 }
 
 #[test]
