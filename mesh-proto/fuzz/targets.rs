@@ -12,7 +12,6 @@ use std::time::Duration;
 
 use mesh_proto::actor::Actor;
 use mesh_proto::allow::{AllowList, AllowRule};
-use mesh_proto::diagnosis::received;
 use mesh_proto::grant::{AgentPattern, PrincipalPattern, TargetPattern};
 use mesh_proto::intercept::{FLAG_HEADER, Flag, HeaderMatch, PathPrefix, flags};
 use mesh_proto::membership::{Membership, Output, Settings};
@@ -57,7 +56,6 @@ pub(crate) const TARGETS: &[(&str, Run)] = &[
     ("resume", resume),
     ("denials", denials),
     ("denial_status", denial_status),
-    ("suggested_section", suggested_section),
 ];
 
 /// Frames that open a stream.
@@ -278,18 +276,6 @@ fn drain_output(membership: &mut Membership, now: Time) {
         }
     }
     assert_eq!(membership.faults(), 0, "foca reported an error");
-}
-
-/// The messages of other nodes: reading one loses nothing, and its lines differ only in separators.
-pub(crate) fn suggested_section(data: &[u8]) {
-    let Ok(text) = str::from_utf8(data) else {
-        return;
-    };
-    let diagnosis = received::diagnosis(text);
-    assert_eq!(diagnosis.to_string(), text);
-    let content = |text: &str| text.replace(|it: char| it == ',' || it.is_whitespace(), "");
-    assert_eq!(content(&diagnosis.to_lines()), content(text));
-    assert_eq!(content(&received::to_lines(text)), content(text));
 }
 
 /// All text forms: a parsed value is formatted as a text that parses to the same value.

@@ -30,10 +30,11 @@ pub use self::pattern::{AgentPattern, DialScope, InvalidPattern, PrincipalPatter
 pub use self::permissions::Permissions;
 pub use self::review::GrantReview;
 use crate::actor::UserAttributes;
-use crate::diagnosis::{Diagnosis, Remedy};
+use crate::diagnosis::Diagnosis;
 use crate::labels;
 use crate::name::{AgentRef, Cluster};
 use crate::principal::Principal;
+use crate::remedy::{Entries, Format, Remedy};
 use crate::target::{IpProtocol, Target};
 use crate::text::quote;
 
@@ -126,41 +127,33 @@ impl Grant {
     /// Returns the remedy that suggests this grant, followed by `others`.
     fn to_remedy_with(&self, others: &[Self]) -> Remedy {
         let grants = [self].into_iter().chain(others);
-        Remedy::grants(grants.map(Self::assignments))
+        Remedy::from("to allow it, add to the config of every proxy:")
+            .tables("grant", grants.map(Self::entries))
     }
 
-    fn assignments(&self) -> Vec<String> {
-        let mut assignments = vec![
-            format!("who = [{}]", toml_strings(&self.who)),
-            format!("may = [{}]", toml_strings(&self.may)),
-        ];
+    /// Returns the keys with which a config writes this grant.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn entries(&self) -> Entries {
+        let mut entries = vec![("who", strings(&self.who)), ("may", strings(&self.may))];
         if let Some(agents) = &self.agents {
-            assignments.push(format!("agents = [{}]", toml_strings(agents)));
+            entries.push(("agents", strings(agents)));
         }
         if let Some(targets) = &self.targets {
-            assignments.push(format!("targets = [{}]", toml_strings(targets)));
+            entries.push(("targets", strings(targets)));
         }
-        assignments
+        entries
     }
 }
 
 impl fmt::Display for Grant {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str(&self.assignments().join(", "))
+        formatter.write_str(&Format::Toml.entries(&self.entries()))
     }
 }
 
-/// Formats texts as TOML strings, separated by commas. Quotes are escaped because a client chooses the
-/// path of a Unix socket: a copied grant must not allow more than it appears to.
-fn toml_strings<T: fmt::Display>(texts: impl IntoIterator<Item = T>) -> String {
-    let quoted: Vec<String> = texts
-        .into_iter()
-        .map(|text| {
-            let text = text.to_string().replace('\\', "\\\\").replace('"', "\\\"");
-            format!("\"{text}\"")
-        })
-        .collect();
-    quoted.join(", ")
+fn strings<T: fmt::Display>(items: impl IntoIterator<Item = T>) -> serde_json::Value {
+    items.into_iter().map(|item| item.to_string()).collect()
 }
 
 /// A dial that the proxy's policy does not allow.

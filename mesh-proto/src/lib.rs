@@ -29,6 +29,7 @@
 //! | [`pool`] | the agent's connection pool: which proxies to dial, when, and which connections to release |
 //! | [`principal`] | principals, on whose behalf a stream is opened |
 //! | [`refusal`] | the reasons for which a dial is refused |
+//! | [`remedy`] | what to do about a failure, with its commands and config entries as values |
 //! | [`renewal`] | when a node renews its certificate |
 //! | [`resume`] | streams that continue on another path: what each end keeps, acknowledges and sends again |
 //! | [`close`] | codes for resetting streams and closing connections |
@@ -67,6 +68,7 @@ pub mod name;
 pub mod pool;
 pub mod principal;
 pub mod refusal;
+pub mod remedy;
 pub mod renewal;
 pub mod resume;
 mod rng;

@@ -84,7 +84,7 @@ impl FromStr for Principal {
     type Err = InvalidPrincipal;
 
     fn from_str(text: &str) -> Result<Self, InvalidPrincipal> {
-        parse(text).map_err(|rule| InvalidPrincipal {
+        parse(text, FORMS).map_err(|rule| InvalidPrincipal {
             value: quote(text),
             rule,
         })
@@ -111,20 +111,21 @@ impl Serialize for Principal {
 
 deserialize_as_text!(Principal, "a principal");
 
-pub(crate) const FORMS: &str =
+const FORMS: &str =
     "write user:<name>, agent:<name>, cluster:<cluster>, token:<name> or ingress:<listen>";
 
-fn parse(text: &str) -> Result<Principal, String> {
+/// `forms` is the remedy for a text that has no known kind.
+pub(crate) fn parse(text: &str, forms: &str) -> Result<Principal, String> {
     let (kind, name) = text
         .split_once(':')
-        .ok_or_else(|| format!("it has no colon; {FORMS}"))?;
+        .ok_or_else(|| format!("it has no colon; {forms}"))?;
     match kind {
         "user" => name.parse().map(Principal::User).map_err(rule),
         "agent" => name.parse().map(Principal::Agent).map_err(rule),
         "cluster" => name.parse().map(Principal::Cluster).map_err(rule),
         "token" => name.parse().map(Principal::Token).map_err(rule),
         "ingress" => check_ingress(name).map(|()| Principal::Ingress(name.to_owned())),
-        _ => Err(format!("the kind is unknown; {FORMS}")),
+        _ => Err(format!("the kind is unknown; {forms}")),
     }
 }
 

@@ -234,7 +234,8 @@ fn answer_refused() {
     );
     let diagnosis = mesh_proto::diagnosis::Diagnosis::new("a", "b").needing_allow_rule(true);
     let without_rule = Refused::of(Reason::NotAllowed, &diagnosis);
-    assert_eq!(without_rule.diagnosis(), diagnosis);
+    assert_eq!(without_rule.diagnosis().to_string(), "a; b");
+    assert!(without_rule.diagnosis().needs_allow_rule());
     pinned(
         &Answer::Refused(without_rule),
         &["00000009 0102", "02", "04 613b2062", "01 05 00"],

@@ -279,7 +279,7 @@ fn all_errors_are_reported_together() {
             "{error}"
         );
         assert!(
-            !error.key.is_empty() && !error.what.is_empty() && !error.remedy.is_empty(),
+            !error.key.is_empty() && !error.what.is_empty() && !error.remedy.to_string().is_empty(),
             "{error:?}"
         );
     }

@@ -9,7 +9,7 @@ use super::set::NameSet;
 use crate::actor::{GROUP_PREFIX, UserAttributes};
 use crate::allow::AllowRule;
 use crate::name::{AgentRef, Cluster, NodeName, ServiceName, UserGroup};
-use crate::principal::{FORMS, Principal};
+use crate::principal::{self, Principal};
 use crate::target::{IpProtocol, Target};
 use crate::text::quote;
 
@@ -378,13 +378,12 @@ impl FromStr for PrincipalPattern {
         let (kind, name) = text.split_once(':').unwrap_or((text, ""));
         let principal = if text.contains(':') {
             check_filled(name, |filled| {
-                format!("{kind}:{filled}").parse::<Principal>()
+                principal::parse(&format!("{kind}:{filled}"), PATTERN_FORMS)
             })
         } else {
-            text.parse()
+            principal::parse(text, PATTERN_FORMS)
         };
-        let principal =
-            principal.map_err(|error| invalid(text, error.rule.replace(FORMS, PATTERN_FORMS)))?;
+        let principal = principal.map_err(|rule| invalid(text, rule))?;
         Ok(Self {
             kind: principal.kind(),
             names: Some(Names::Glob(Glob::parse(text, name)?)),

@@ -146,7 +146,7 @@ impl AgentReporter {
                     "connected to {} of {} proxies{why}",
                     counts.connected, counts.desired
                 ),
-                "the agent continues to try; check that the proxies run and that UDP or TCP reaches them, and read the log".into(),
+                "the agent continues to try; check that the proxies run and that UDP or TCP reaches them, and read the log",
             ));
         }
         if !self.is_leaving() {
@@ -191,6 +191,6 @@ fn failover_problem(Failover { from, to }: Failover) -> Problem {
             from.1.as_millis()
         ),
         "check that the near proxies run and that the agent reaches them; it then returns by itself, unless rebalancing is off; \
-         if they were removed, restart the agent or wait a day".into(),
+         if they were removed, restart the agent or wait a day",
     )
 }

@@ -67,7 +67,7 @@ pub(super) fn command(name: &str) -> Command {
 pub(super) fn check_supported(arguments: &[String]) -> Result<(), clap::Error> {
     System::LOCAL.check(arguments).map_err(|why| {
         let text = format!("{why}\n");
-        clap::Error::raw(ErrorKind::InvalidSubcommand, program::as_typed(&text))
+        clap::Error::raw(ErrorKind::InvalidSubcommand, text)
     })
 }
 

@@ -37,7 +37,6 @@ use self::process::sources::{sets_keys, variables};
 pub use self::terminal::error::CliError;
 pub use self::terminal::output::print_error;
 use self::terminal::program;
-pub use self::terminal::program::as_typed;
 pub use self::user::forward;
 use self::user::{kube, login, session, share, ssh, ssh_config, tap};
 

@@ -6,12 +6,12 @@ use std::sync::Arc;
 
 use certs::PEM_BYTES_MAX;
 use mesh_os::fs::OtherReaders;
+use mesh_proto::remedy::{Format, Remedy};
 use serde_json::{Map, Value};
 
 use super::deny_list::DenyEntry;
 use super::errors::{ERRORS_MAX, Report, Warning, WarningKind, located, quoted, shortened};
 use super::files::ConfigFiles;
-use super::format::Format;
 use super::input::{self, Unreadable};
 use super::origins::{Origin, Origins};
 use super::secret::{Digest, digest_of};
@@ -189,7 +189,7 @@ impl<'a> Checker<'a> {
     }
 
     /// Reports an error at `key`.
-    pub(super) fn error(&mut self, key: &str, what: impl Into<String>, remedy: impl Into<String>) {
+    pub(super) fn error(&mut self, key: &str, what: impl Into<Remedy>, remedy: impl Into<Remedy>) {
         let (place, key) = self.origins.find(key);
         self.report.error(place, &key, what, remedy);
     }
@@ -198,15 +198,15 @@ impl<'a> Checker<'a> {
     pub(super) fn reject<T>(
         &mut self,
         key: &str,
-        what: impl Into<String>,
-        remedy: impl Into<String>,
+        what: impl Into<Remedy>,
+        remedy: impl Into<Remedy>,
     ) -> Option<T> {
         self.error(key, what, remedy);
         None
     }
 
     /// Reports that `key` is not set, unless another error explains its absence. Returns `None`.
-    pub(super) fn missing<T>(&mut self, key: &str, remedy: &str) -> Option<T> {
+    pub(super) fn missing<T>(&mut self, key: &str, remedy: impl Into<Remedy>) -> Option<T> {
         let (_, shown) = self.origins.find(key);
         let outer = shown
             .match_indices(['.', '['])
@@ -228,34 +228,49 @@ impl<'a> Checker<'a> {
     }
 
     /// Adds a warning at `key`.
-    pub(super) fn warn(&mut self, key: &str, text: &str) {
+    pub(super) fn warn(&mut self, key: &str, text: impl Into<Remedy>) {
         self.warn_of(WarningKind::Other, key, text);
     }
 
     /// Adds a warning that a command can recognize.
-    pub(super) fn warn_of(&mut self, kind: WarningKind, key: &str, text: &str) {
+    pub(super) fn warn_of(&mut self, kind: WarningKind, key: &str, text: impl Into<Remedy>) {
         let (place, key) = self.origins.find(key);
-        let text = self.report.format_at(&place).translate(text);
-        let text = shortened(&located(&place, &key, &text));
+        let text = Remedy::from(located(&place, &key, ""))
+            .then(text)
+            .in_format(self.report.format_at(&place))
+            .map_texts(shortened);
         self.warnings.push(Warning { kind, place, text });
     }
 
     /// Warns if a certificate has expired or expires soon. Only for the node's own certificate is this an
     /// error: otherwise the mere passage of time would make an unchanged config invalid, and the node could
     /// neither start nor load a new deny list.
-    pub(super) fn warn_if_expiring(&mut self, key: &str, not_after: i64, remedy: &str) {
+    pub(super) fn warn_if_expiring(
+        &mut self,
+        key: &str,
+        not_after: i64,
+        remedy: impl Into<Remedy>,
+    ) {
         if let Some(expires) = expiry::warning(not_after, self.now) {
             let clock = if not_after < self.now {
                 ", or check this host's clock"
             } else {
                 ""
             };
-            self.warn(key, &format!("{expires}: {remedy}{clock}"));
+            let text = Remedy::from(format!("{expires}: "))
+                .then(remedy)
+                .then(clock);
+            self.warn(key, text);
         }
     }
 
     /// Like [`Self::warn_if_expiring`], for a certificate that may be short-lived.
-    pub(super) fn warn_if_overdue(&mut self, key: &str, lifetime: expiry::Lifetime, remedy: &str) {
+    pub(super) fn warn_if_overdue(
+        &mut self,
+        key: &str,
+        lifetime: expiry::Lifetime,
+        remedy: impl Into<Remedy>,
+    ) {
         if self.now > lifetime.warning_start() {
             self.warn_if_expiring(key, lifetime.not_after, remedy);
         }
@@ -267,10 +282,7 @@ impl<'a> Checker<'a> {
             && let Some(OtherReaders { who, command }) = input::other_readers(path)
         {
             let path = path.display();
-            self.warn(
-                key,
-                &format!("{path} can be read by {who}: run `{command}`"),
-            );
+            self.warn(key, format!("{path} can be read by {who}: run `{command}`"));
         }
     }
 
@@ -368,7 +380,7 @@ impl<'a> Checker<'a> {
             }
             Err(Unreadable { what, remedy }) => {
                 let what = format!("{} {what}", path.display());
-                self.reject(key, what, remedy.unwrap_or(REMEDY))
+                self.reject(key, what, remedy.unwrap_or_else(|| REMEDY.into()))
             }
         }
     }

@@ -17,7 +17,7 @@ pub(super) fn misspelt(variables: &[(String, String)]) -> Vec<ConfigError> {
             place: Place::Env(name.clone()),
             key: String::new(),
             what: "is not read".into(),
-            remedy: format!("the variable of this key is {meant}"),
+            remedy: format!("the variable of this key is {meant}").into(),
         })
     });
     misspelt.take(ERRORS_MAX).collect()

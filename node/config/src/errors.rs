@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use mesh_io::message;
+use mesh_proto::remedy::{Format, Invocation, Remedy};
 
-use super::format::Format;
 use super::tolerance::{LostFile, Tolerable};
 
 /// The most errors that one load lists.
@@ -58,7 +58,7 @@ pub struct ConfigError {
     /// The problem.
     pub what: String,
     /// The remedy.
-    pub remedy: String,
+    pub remedy: Remedy,
 }
 
 impl ConfigError {
@@ -124,6 +124,17 @@ impl ConfigErrors {
         self.errors.iter()
     }
 
+    /// Like `Display`, for a terminal: see [`Remedy::to_lines`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn to_lines(&self, invocation: Invocation<'_>) -> String {
+        let lines: Vec<String> = self
+            .iter()
+            .map(|error| format!("{}: {}", error.problem(), error.remedy.to_lines(invocation)))
+            .collect();
+        lines.join("\n")
+    }
+
     /// Every file that was read or looked for, as in [`super::Loaded::files`]: a change to one of them
     /// may correct the configuration.
     #[must_use]
@@ -160,8 +171,8 @@ impl std::error::Error for ConfigErrors {}
 pub struct Warning {
     pub kind: WarningKind,
     pub place: Place,
-    /// One line with place, key, problem and remedy.
-    pub text: String,
+    /// Place, key, problem and remedy, as one sentence.
+    pub text: Remedy,
 }
 
 /// Identifies the warnings on which a command acts.
@@ -194,14 +205,14 @@ impl From<String> for Warning {
         Self {
             kind: WarningKind::Other,
             place: Place::Nowhere,
-            text,
+            text: text.into(),
         }
     }
 }
 
 impl fmt::Display for Warning {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.text)
+        self.text.fmt(f)
     }
 }
 
@@ -244,27 +255,27 @@ impl Report {
         &mut self,
         place: Place,
         key: &str,
-        what: impl Into<String>,
-        remedy: impl Into<String>,
+        what: impl Into<Remedy>,
+        remedy: impl Into<Remedy>,
     ) {
         self.invalid_keys.insert(key.to_owned());
         self.errors.push(self.new_error(place, key, what, remedy));
     }
 
-    /// Returns an error in the syntax of the file at `place`.
+    /// Returns an error in the syntax of the file at `place`. Like the remedy, `what` can quote config entries.
     pub(super) fn new_error(
         &self,
         place: Place,
         key: &str,
-        what: impl Into<String>,
-        remedy: impl Into<String>,
+        what: impl Into<Remedy>,
+        remedy: impl Into<Remedy>,
     ) -> ConfigError {
         let format = self.format_at(&place);
         ConfigError {
             place,
             key: truncated(key),
-            what: shortened(&format.translate(&what.into())),
-            remedy: shortened(&format.translate(&remedy.into())),
+            what: shortened(&what.into().in_format(format).to_string()),
+            remedy: remedy.into().in_format(format).map_texts(shortened),
         }
     }
 

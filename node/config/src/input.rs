@@ -9,6 +9,7 @@ use certs::{
     read_open_file,
 };
 use mesh_os::fs::OtherReaders;
+use mesh_proto::remedy::Remedy;
 
 use super::last_read::access;
 use super::units::format_size;
@@ -25,7 +26,7 @@ pub struct Unreadable {
     /// The problem; messages put it after the name of the file.
     pub what: String,
     /// The remedy, unless the path or its permissions are the problem.
-    pub remedy: Option<&'static str>,
+    pub remedy: Option<Remedy>,
 }
 
 impl Unreadable {
@@ -33,7 +34,7 @@ impl Unreadable {
     pub(super) fn hung() -> Self {
         Self {
             what: HUNG.into(),
-            remedy: Some(HUNG_REMEDY),
+            remedy: Some(HUNG_REMEDY.into()),
         }
     }
 }
@@ -52,7 +53,7 @@ impl From<ReadError> for Unreadable {
         };
         Self {
             what,
-            remedy: error.remedy(),
+            remedy: error.remedy().map(Remedy::from),
         }
     }
 }
@@ -61,7 +62,7 @@ impl From<EncodingError> for Unreadable {
     fn from(error: EncodingError) -> Self {
         Self {
             what: error.to_string(),
-            remedy: Some(error.remedy()),
+            remedy: Some(error.remedy().into()),
         }
     }
 }
@@ -81,7 +82,7 @@ pub fn read_text(path: &Path, bytes_max: u64) -> Result<String, Unreadable> {
 pub(super) fn read_config(path: &Path) -> Result<String, Unreadable> {
     let read = |path: &Path| match read_file(path, CONFIG_BYTES_MAX, FileKinds::Regular) {
         Err(error @ ReadError::TooLarge(_)) => Err(Unreadable {
-            remedy: Some("move parts of it to further files, which `include` names"),
+            remedy: Some("move parts of it to further files, which `include` names".into()),
             ..error.into()
         }),
         read => Ok(decode_text(&read?)?),

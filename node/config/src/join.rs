@@ -7,6 +7,7 @@ use std::path::Path;
 
 use certs::PEM_BYTES_MAX;
 use data_encoding::BASE64;
+use mesh_proto::remedy::Remedy;
 use serde::Serialize;
 use toml::{Table, Value};
 
@@ -54,11 +55,8 @@ pub(super) struct JoinFileError {
     /// The problem.
     pub(super) what: String,
     /// The remedy.
-    pub(super) remedy: &'static str,
+    pub(super) remedy: Remedy,
 }
-
-const RECREATE: &str = "make a new one with `mesh certs bundle`";
-const COPY: &str = "copy it again, exactly as `mesh certs bundle` wrote it";
 
 impl JoinFile {
     /// A join file of the current version.
@@ -128,6 +126,7 @@ impl JoinFile {
 
     /// Parses the output of [`Self::to_text`], also if it was pasted with an indent or quoted in a mail.
     pub(super) fn from_text(text: &str) -> Result<Self, JoinFileError> {
+        let recreate = || Remedy::from("make a new one with ").command("certs bundle");
         let error = |what: String, remedy| JoinFileError {
             line: None,
             what,
@@ -136,13 +135,16 @@ impl JoinFile {
         if text.trim().is_empty() {
             return Err(error(
                 "is empty".into(),
-                "the `mesh certs bundle` that should have written it failed: run it again, and read its error",
+                Remedy::from("the ")
+                    .command("certs bundle")
+                    .then(" that should have written it failed: run it again, and read its error"),
             ));
         }
         if is_one_line(text) {
             return Err(error(
                 "has lost its line breaks".into(),
-                "copy it again as a file, or put the shell variable with its text in double quotes",
+                "copy it again as a file, or put the shell variable with its text in double quotes"
+                    .into(),
             ));
         }
         let plain = without_indents(text);
@@ -159,21 +161,23 @@ impl JoinFile {
                 "is not a join file"
             }
             .into(),
-            remedy: COPY,
+            remedy: Remedy::from("copy it again, exactly as ")
+                .command("certs bundle")
+                .then(" wrote it"),
         })?;
         match table.remove("version") {
             Some(Value::Integer(VERSION)) => {}
             Some(Value::Integer(later)) if later > VERSION => {
                 return Err(error(
                     format!("has version {later}, and this node supports {VERSION}"),
-                    "update this node, or create the file with a `mesh` of its version",
+                    "update this node, or create the file with a `mesh` of its version".into(),
                 ));
             }
-            _ => return Err(error("has no valid version".into(), RECREATE)),
+            _ => return Err(error("has no valid version".into(), recreate())),
         }
         let mut pem = |name: &str| match table.remove(name) {
             Some(Value::String(text)) => Ok(without_indents(&text).trim_start().to_owned()),
-            _ => Err(error(format!("has no string {name}"), RECREATE)),
+            _ => Err(error(format!("has no string {name}"), recreate())),
         };
         let (cert, ca, key) = (pem("cert")?, pem("ca")?, pem("key")?);
         let proxies = match table.remove("proxies") {
@@ -183,11 +187,11 @@ impl JoinFile {
                 .collect(),
             _ => None,
         };
-        let proxies = proxies.ok_or_else(|| error("has no list of proxies".into(), RECREATE))?;
+        let proxies = proxies.ok_or_else(|| error("has no list of proxies".into(), recreate()))?;
         if let Some(name) = table.keys().next() {
             return Err(error(
                 format!("has an unknown key, {}", quoted(name)),
-                RECREATE,
+                recreate(),
             ));
         }
         let comments = plain

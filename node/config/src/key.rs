@@ -1,7 +1,10 @@
 //! The description of a key, without its Rust type. Type checks of files, the schema and the reference
 //! in `docs/reference/config.md` use it.
 
+use mesh_proto::remedy::Remedy;
+use serde::Deserialize as _;
 use serde_json::Value;
+use toml::de::ValueDeserializer;
 
 use super::errors::quoted;
 use super::role::Role;
@@ -20,7 +23,7 @@ pub(super) struct Key {
     /// A value in TOML, for a key without a default value.
     pub(super) example: &'static str,
     /// Replaces the summary in the remedy for a missing value.
-    pub(super) hint: Option<&'static str>,
+    pub(super) hint: Option<Remedy>,
     pub(super) effect: Effect,
     /// The only role that uses the key, if the other one does not.
     pub(super) role: Option<Role>,
@@ -89,9 +92,13 @@ impl Key {
     }
 
     /// The remedy for a missing or empty value.
-    pub(super) fn remedy(&self) -> String {
-        let hint = self.hint.map_or_else(|| self.summary(), str::to_owned);
-        format!("write {} = {}, {hint}", self.name, self.example)
+    pub(super) fn remedy(&self) -> Remedy {
+        let example = ValueDeserializer::parse(self.example).and_then(Value::deserialize);
+        let hint = self.hint.clone().unwrap_or_else(|| self.summary().into());
+        Remedy::from("write ")
+            .entry(self.name, example.unwrap_or_default())
+            .then(", ")
+            .then(hint)
     }
 
     /// The header of a section: `[quic]` or `[[ingress]]`.

@@ -145,10 +145,12 @@ impl Layers {
                     path: path.clone(),
                     line: None,
                 };
-                let remedy = remedy.unwrap_or(if self.origins.file.as_ref() == Some(path) {
-                    "check the path given with --config"
-                } else {
-                    "check this included file and its permissions"
+                let remedy = remedy.unwrap_or_else(|| {
+                    if self.origins.file.as_ref() == Some(path) {
+                        "check the path given with --config".into()
+                    } else {
+                        "check this included file and its permissions".into()
+                    }
                 });
                 self.report.incomplete = true;
                 self.report.error(place, "", what, remedy);

@@ -18,7 +18,7 @@
 //! | `load`, `loaded` | loads the sources into settings; the result for programs |
 //! | `layers`, `files`, `include`, `environment`, `origins` | merges the layers, and keeps the origin of each value |
 //! | `input`, `syntax`, `parse` | reads files, and checks syntax, keys and types |
-//! | `format`, `yaml` | the formats besides TOML |
+//! | `yaml` | the formats besides TOML |
 //! | `checker`, `errors`, `templates` | collects errors and warnings |
 //! | `tolerance` | the errors despite which an agent starts |
 //! | `schema` | the keys as JSON Schema |
@@ -67,7 +67,6 @@ mod environment;
 mod errors;
 mod files;
 mod filter;
-mod format;
 mod http_proxy;
 mod include;
 pub mod input;
@@ -122,7 +121,6 @@ pub use files::{ConfigFiles, ConfigTexts, ReloadTrigger, is_same_place};
 pub use filter::log_filter_warning;
 pub use filter::log_filter_with_audit;
 pub use filter::{InvalidFilter, log_filter};
-pub use format::Format;
 pub use http_proxy::{HttpProxy, InvalidHttpProxy};
 pub use include::{Listing, files as list_included, is_included_name, is_listed_name};
 pub use last_read::LastRead;
@@ -133,6 +131,7 @@ pub use load::{
 };
 pub use load::{Sources, load_at_reload};
 pub use loaded::{Loaded, load};
+pub use mesh_proto::remedy::{Format, Remedy};
 pub use origins::Origin;
 pub use parse::split_list;
 pub use plan::ReloadPlan;

@@ -67,7 +67,9 @@ impl Lifetimes {
             return Ok(None);
         }
         let text = read_text(&path, FILE_BYTES_MAX).map_err(|error| {
-            let remedy = error.remedy.unwrap_or("check the file and its permissions");
+            let remedy = error
+                .remedy
+                .unwrap_or_else(|| "check the file and its permissions".into());
             format!("{} {}: {remedy}", path.display(), error.what)
         })?;
         Self::parse(&text).map(Some).map_err(|why| {

@@ -33,7 +33,11 @@ impl Resolved {
     pub fn into_loaded(self) -> Loaded {
         Loaded {
             settings: self.settings,
-            warnings: self.warnings.into_iter().map(|it| it.text).collect(),
+            warnings: self
+                .warnings
+                .into_iter()
+                .map(|warning| warning.to_string())
+                .collect(),
             files: self.files,
             effective: self.effective,
         }

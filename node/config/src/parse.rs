@@ -7,11 +7,11 @@ use std::path::Path;
 use std::sync::Arc;
 
 use ::config::{Map, Value, ValueKind};
+use mesh_proto::remedy::{Format, Remedy};
 use toml::Spanned;
 use toml::de::{DeArray, DeTable, DeValue};
 
 use super::errors::{ERRORS_MAX, Place, Report, nearest, quoted, truncated, without_password};
-use super::format::Format;
 use super::key::{Key, Shape, full_key};
 use super::origins::Origins;
 use super::sections::ROOT;
@@ -274,41 +274,57 @@ impl Converter<'_> {
         key: &str,
         offset: usize,
     ) -> Option<T> {
-        let (expected, remedy): (&str, &str) = match shape {
+        let write = Remedy::from("write ");
+        let (expected, remedy): (&str, Remedy) = match shape {
             Shape::String if found.is_array() || found.is_table() => {
-                ("a string", "write one value in quotes")
+                ("a string", "write one value in quotes".into())
             }
-            Shape::String => ("a string", "put it in quotes"),
+            Shape::String => ("a string", "put it in quotes".into()),
             Shape::Duration => (
                 "a duration",
-                "write it in quotes with a unit, as in \"30s\"",
+                "write it in quotes with a unit, as in \"30s\"".into(),
             ),
-            Shape::Size => ("a size", "write it in quotes with a unit, as in \"4MiB\""),
-            Shape::Integer if found.is_integer() => {
-                ("a 64-bit integer", "write a number of 1 to 18 digits")
-            }
-            Shape::Integer => ("an integer", "write a whole number without quotes"),
-            Shape::Boolean => ("a boolean", "write true or false without quotes"),
-            Shape::List(_) if shape.is_section() && key.contains('.') => {
-                ("a list of tables", "write [{ key = value }]")
-            }
-            Shape::List(_) if shape.is_section() => {
-                ("a list of tables", &format!("write [[{key}]]"))
-            }
-            Shape::List(_) => ("a list", "write it as in [\"a\", \"b\"]"),
+            Shape::Size => (
+                "a size",
+                "write it in quotes with a unit, as in \"4MiB\"".into(),
+            ),
+            Shape::Integer if found.is_integer() => (
+                "a 64-bit integer",
+                "write a number of 1 to 18 digits".into(),
+            ),
+            Shape::Integer => ("an integer", "write a whole number without quotes".into()),
+            Shape::Boolean => ("a boolean", "write true or false without quotes".into()),
+            Shape::List(_) if shape.is_section() && key.contains('.') => (
+                "a list of tables",
+                write.then("[{ ").entry("key", "value").then(" }]"),
+            ),
+            Shape::List(_) if shape.is_section() => ("a list of tables", write.list_section(key)),
+            Shape::List(_) => ("a list", "write it as in [\"a\", \"b\"]".into()),
             Shape::OneOrMore(table) => return self.wrong_type(found, table, key, offset),
-            Shape::Map(entry) if entry.element().is_some() => {
-                ("a table of lists", "write { name = [\"a\", \"b\"] }")
+            Shape::Map(entry) if entry.element().is_some() => (
+                "a table of lists",
+                write.then("{ ").entry("name", vec!["a", "b"]).then(" }"),
+            ),
+            Shape::Map(_) => (
+                "a whole table",
+                write.then("{ ").entry("NAME", "value").then(" }"),
+            ),
+            Shape::Table(_) if key.contains(['.', '[']) => {
+                ("a table", write.then("{ ").entry("key", "value").then(" }"))
             }
-            Shape::Map(_) => ("a whole table", "write { NAME = \"value\" }"),
-            Shape::Table(_) if key.contains(['.', '[']) => ("a table", "write { key = value }"),
-            Shape::Table(_) => ("a table", &format!("write [{key}]")),
+            Shape::Table(_) => ("a table", write.section(key)),
         };
         let what = format!("expected {expected}, got {}", describe(found));
         self.reject(key, offset, &what, remedy)
     }
 
-    fn reject<T>(&mut self, key: &str, offset: usize, what: &str, remedy: &str) -> Option<T> {
+    fn reject<T>(
+        &mut self,
+        key: &str,
+        offset: usize,
+        what: &str,
+        remedy: impl Into<Remedy>,
+    ) -> Option<T> {
         if self.report.errors.len() > ERRORS_MAX {
             self.report.incomplete = true;
         } else {

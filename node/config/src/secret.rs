@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 
 use aws_lc_rs::digest;
 use mesh_proto::name::TokenName;
+use mesh_proto::remedy::Remedy;
 
 use super::templates;
 
@@ -304,7 +305,7 @@ pub struct TokenFault {
     /// The problem; never contains the token.
     pub what: String,
     /// The remedy.
-    pub remedy: String,
+    pub remedy: Remedy,
 }
 
 impl TokenFault {
@@ -312,7 +313,7 @@ impl TokenFault {
         Self {
             line,
             what,
-            remedy: remedy.to_owned(),
+            remedy: remedy.into(),
         }
     }
 }

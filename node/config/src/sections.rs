@@ -60,6 +60,7 @@ use certs::Credentials;
 use mesh_os::Feature;
 use mesh_proto::grant::Policy;
 use mesh_proto::name::{Cluster, NodeName};
+use mesh_proto::remedy::Remedy;
 use mesh_proto::wire::SERVICES_MAX;
 
 use self::admin::{AdminSection, MetricsSection};
@@ -141,7 +142,7 @@ section! {
         /// The role of this node.
         role: Role => word([Role::Proxy, Role::Agent].map(|role| (role.as_str(), role)))
             .example(r#""proxy""#)
-            .hint(r#"or role = "agent", or start with --role"#),
+            .hint(Remedy::from("or ").entry("role", "agent").then(", or start with --role")),
         /// The name of this node; it must equal the one in the certificate.
         name: Option<NodeName> => name("a name").optional().if_absent("from the certificate"),
         /// The cluster of this node; it must equal the one in the certificate.
@@ -475,7 +476,9 @@ fn check_certified<T: PartialEq + Display>(
         check.error(
             key,
             format!("\"{written}\" differs from the certificate, which has \"{certified}\""),
-            "correct it or leave it out, or use another certificate (`mesh certs issue`)",
+            Remedy::from("correct it or leave it out, or use another certificate (")
+                .command("certs issue")
+                .then(")"),
         );
     }
 }

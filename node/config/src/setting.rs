@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use mesh_proto::remedy::Remedy;
 use serde_json::Value;
 
 use super::checker::Checker;
@@ -59,7 +60,7 @@ impl<T: 'static> Setting<T> {
             Some(default) if !is_set => default,
             // An absent section is read like an empty one.
             None if !is_set && !self.key.shape.is_section() => {
-                return check.missing(&key, &self.key.remedy());
+                return check.missing(&key, self.key.remedy());
             }
             Some(_) | None => (self.parse)(check, &key, &self.key)?,
         };
@@ -153,8 +154,8 @@ impl<T: 'static> Setting<T> {
     }
 
     /// Sets the text after the example in the remedy for a missing value.
-    pub(super) fn hint(mut self, hint: &'static str) -> Self {
-        self.key.hint = Some(hint);
+    pub(super) fn hint(mut self, hint: impl Into<Remedy>) -> Self {
+        self.key.hint = Some(hint.into());
         self
     }
 

@@ -4,8 +4,8 @@ use std::io::ErrorKind::{NotADirectory, NotFound};
 use std::path::{Path, PathBuf};
 
 use certs::{AUTHORITY_KEY_FILE, Identity, Kind};
-use mesh_io::message::shell_word;
 use mesh_proto::name::NodeName;
+use mesh_proto::remedy::Remedy;
 
 use super::last_read::access;
 
@@ -52,21 +52,22 @@ pub(super) fn packaged_state_dir(config: &Path) -> Option<PathBuf> {
 }
 
 /// Returns the command `mesh setup renew`, if it would renew this join file. Blocks.
-pub(super) fn renew_command(join: &Path, identity: &Identity) -> Option<String> {
+pub(super) fn renew_command(join: &Path, identity: &Identity) -> Option<Remedy> {
     let (join, name) = (std::path::absolute(join).ok()?, &identity.name);
     let (packaged, subdir, file) = match identity.kind {
         Kind::Proxy => (STATE_ROOT, STATE_SUBDIR, format!("{name}/{name}.join")),
         Kind::Agent | Kind::User => (SIGNER_DIR, SIGNER_SUBDIR, "signer.join".to_owned()),
     };
     let (signer_dir, command) = if join == Path::new(packaged).join(&file) {
-        (SIGNER_DIR.into(), "sudo mesh setup renew".to_owned())
+        // These are the paths of a package, which installs the program as `mesh`.
+        (SIGNER_DIR.into(), "`sudo mesh setup renew`".into())
     } else {
         let dir = join
             .ancestors()
             .find(|dir| dir.join(subdir).join(&file) == join)?;
         (
             dir.join(SIGNER_SUBDIR),
-            format!("mesh setup renew --dir {}", shell_word(dir)),
+            Remedy::default().command_with("setup renew --dir", &[&dir.display()]),
         )
     };
     access(&signer_dir.join(AUTHORITY_KEY_FILE), may_exist)?.then_some(command)

@@ -10,7 +10,6 @@ use std::sync::Arc;
 use super::checker::Checker;
 use super::errors::{ConfigError, ConfigErrors, Place, Report, Warning};
 use super::files::{ConfigFiles, ConfigTexts};
-use super::format::Format;
 use super::input::{self, Unreadable};
 use super::load::{Sources, merge_layers};
 use super::origins::Origins;
@@ -20,6 +19,7 @@ use super::snapshot::{
 use super::units::format_size;
 use super::{AuthFiles, DenyEntry, ProxyConfig, ProxySpec, sections, templates};
 use mesh_proto::name::Cluster;
+use mesh_proto::remedy::{Format, Remedy};
 
 pub(super) const SERVE_KEY: &str = "proxy.serve_config";
 pub(super) const FOLLOW_KEY: &str = "proxy.follow";
@@ -32,7 +32,12 @@ const OUTSIDE: &str =
 const OUTSIDE_REMEDY: &str =
     "at the source, put the file or a link to it into that directory, and name it without \"..\"";
 const WITHHELD: &str = "has a private key, which followers do not get";
-const WITHHELD_REMEDY: &str = "set proxy.share_acme_keys = true at the source and at each follower";
+
+fn withheld_remedy() -> Remedy {
+    Remedy::from("set ")
+        .entry("proxy.share_acme_keys", true)
+        .then(" at the source and at each follower")
+}
 
 /// The part of a proxy's settings that comes from `proxy.serve_config` or `proxy.follow`.
 #[derive(Debug, Clone, Default)]
@@ -84,7 +89,7 @@ impl NamedFiles {
             None if self.is_repeated => {
                 Some(self.texts.get(path).map(|it| &**it).ok_or(Unreadable {
                     what: "was not read by the last reload".into(),
-                    remedy: Some("reload this proxy"),
+                    remedy: Some("reload this proxy".into()),
                 }))
             }
             None => None,
@@ -103,10 +108,12 @@ impl SharedFiles {
     pub(super) fn read(&self, name: &str) -> Result<&str, Unreadable> {
         self.texts.get(name).map(String::as_str).ok_or_else(|| {
             let (what, remedy) = match self.withheld.iter().any(|it| it == name) {
-                true => (WITHHELD, WITHHELD_REMEDY),
+                true => (WITHHELD, withheld_remedy()),
                 false => (
                     "is not in the snapshot",
-                    "run `mesh config check` at the source",
+                    Remedy::from("run ")
+                        .command("config check")
+                        .then(" at the source"),
                 ),
             };
             Unreadable {
@@ -331,7 +338,7 @@ impl Sharing {
             if let Entry::Vacant(entry) = files.texts.entry(name) {
                 let name = entry.key();
                 if !shares_keys && mesh_io::message::has_pem_key(text) {
-                    obstacles.error(place, &key, format!("{name} {WITHHELD}"), WITHHELD_REMEDY);
+                    obstacles.error(place, &key, format!("{name} {WITHHELD}"), withheld_remedy());
                 }
                 entry.insert(text.to_string());
             }

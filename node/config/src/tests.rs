@@ -166,7 +166,7 @@ fn check_errors(text: &str) -> Result<(), TestCaseError> {
             prop_assert!(errors.iter().count() > 0);
             for error in &errors {
                 prop_assert!(
-                    !error.what.is_empty() && !error.remedy.is_empty(),
+                    !error.what.is_empty() && !error.remedy.to_string().is_empty(),
                     "{error:?}"
                 );
                 prop_assert!(!matches!(error.place, Place::Flag(_)), "{error:?}");

@@ -10,6 +10,8 @@
 
 use std::path::{Path, PathBuf};
 
+use mesh_proto::remedy::Remedy;
+
 use super::checker::Checker;
 use super::errors::{ConfigError, Place, Report};
 use super::input;
@@ -66,7 +68,7 @@ impl Checker<'_> {
     }
 
     /// Reports a tolerable error at `key`.
-    pub(super) fn tolerable_error(&mut self, key: &str, what: String, remedy: &str) {
+    pub(super) fn tolerable_error(&mut self, key: &str, what: String, remedy: impl Into<Remedy>) {
         self.add_tolerable(key, what, remedy, false);
     }
 
@@ -84,7 +86,13 @@ impl Checker<'_> {
         }
     }
 
-    fn add_tolerable(&mut self, key: &str, what: String, remedy: &str, is_cause: bool) {
+    fn add_tolerable(
+        &mut self,
+        key: &str,
+        what: String,
+        remedy: impl Into<Remedy>,
+        is_cause: bool,
+    ) {
         let (place, written_key) = self.origins.find(key);
         let error = self.report.new_error(place, &written_key, what, remedy);
         self.report.tolerable.push(Tolerable {

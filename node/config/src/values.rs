@@ -323,7 +323,7 @@ pub(super) fn parse_dial_address(check: &mut Checker<'_>, key: &str, text: &str)
     let why = match Target::parse_with_diagnosis(text) {
         Ok(Target::Address(_) | Target::Host { .. }) => {
             if let Some(why) = undialable(text) {
-                check.warn(key, &format!("{} cannot be dialled: {why}", quoted(text)));
+                check.warn(key, format!("{} cannot be dialled: {why}", quoted(text)));
             }
             return Some(text.to_owned());
         }
@@ -347,7 +347,7 @@ pub(super) fn undialable(text: &str) -> Option<String> {
 pub(super) fn peer_networks() -> Setting<Vec<IpNet>> {
     let peer = network().and_then(|check, key, network| {
         if network.prefix_len() == 0 {
-            check.warn(key, &format!("\"{network}\" lets every client claim any address: name the network of the load balancer"));
+            check.warn(key, format!("\"{network}\" lets every client claim any address: name the network of the load balancer"));
         }
         Some(network)
     });

@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::ops::RangeInclusive;
 
+use mesh_proto::remedy::{Format, Remedy};
 use serde_saphyr::granit_parser::{Event, Marker, Parser, ScalarStyle, StrInput, Tag};
 use toml::Spanned;
 use toml::de::{DeArray, DeTable, DeValue};
 
 use super::errors::{ERRORS_MAX, Place, Report, quoted, truncated};
-use super::format::Format;
 use super::key::full_key;
 use super::sections::ROOT;
 
@@ -100,7 +100,11 @@ impl<'t> YamlReader<'t, '_> {
         let offset = root.span().start;
         let DeValue::Table(table) = root.into_inner() else {
             let what = format!("is not a table of keys in {}", self.format.name());
-            return self.abort(offset, &what, r#"write keys such as role = "proxy""#);
+            return self.abort(
+                offset,
+                &what,
+                Remedy::from("write keys such as ").entry("role", "proxy"),
+            );
         };
         // Templates often end with the separator of documents, after which there is an empty one.
         while let Some((event, span)) = self.event()? {
@@ -305,7 +309,12 @@ impl<'t> YamlReader<'t, '_> {
         }
     }
 
-    fn abort<T>(&mut self, offset: usize, what: &str, remedy: &str) -> Result<T, Unparsable> {
+    fn abort<T>(
+        &mut self,
+        offset: usize,
+        what: &str,
+        remedy: impl Into<Remedy>,
+    ) -> Result<T, Unparsable> {
         self.report.error((self.place_at)(offset), "", what, remedy);
         Err(Unparsable)
     }

@@ -46,9 +46,9 @@ pub mod config {
         ConfigErrors, Congestion, DuplicateNames, HttpProxy, IngressAuth, IngressConfig,
         IngressKind, IngressTls, InvalidDenyEntry, InvalidFilter, InvalidHttpProxy, Loaded,
         LogConfig, LogFormat, MetricsConfig, NodeConfig, Origin, Place, ProxyConfig, QuicConfig,
-        Reloaded, RenewalSettings, Role, RoleStartError, ServiceConfig, SessionsConfig, Settings,
-        Sources, TokenTable, TransportMode, TransportSettings, TrustConfig, WebSocketListen, load,
-        log_filter, schema,
+        Reloaded, Remedy, RenewalSettings, Role, RoleStartError, ServiceConfig, SessionsConfig,
+        Settings, Sources, TokenTable, TransportMode, TransportSettings, TrustConfig,
+        WebSocketListen, load, log_filter, schema,
     };
 
     /// The join file: an identity, its authority and the addresses of proxies in one file.

@@ -25,7 +25,7 @@ use std::{fmt, io};
 
 use futures_util::FutureExt as _;
 use mesh_proto::close::ResetCode;
-use mesh_proto::diagnosis::{Diagnosis, received};
+use mesh_proto::diagnosis::Diagnosis;
 use mesh_proto::refusal::Reason;
 use mesh_proto::target::IpProtocol;
 use mesh_proto::wire::{
@@ -362,8 +362,7 @@ impl DialFailure {
                 format!("{remote} ended the stream before it had answered"),
                 "it may be restarting",
             ),
-            // The error may quote the reason with which the other node has closed the connection.
-            Self::Lost(error) => received::diagnosis(&error.to_string()).context(&format!("no answer from {remote}")),
+            Self::Lost(error) => format!("no answer from {remote}: {error}").into(),
             Self::Silent => format!(
                 "no packets arrive from {remote}: its process or host may be frozen, or the network between may be down"
             ).into(),

@@ -42,6 +42,6 @@ impl CloneReport {
         let what = format!(
             "another process has this agent's identity, and may get its traffic: it connects from {others}, and this one from {own}"
         );
-        Some(Problem::new(ProblemKind::AgentsCloned, what, REMEDY.into()))
+        Some(Problem::new(ProblemKind::AgentsCloned, what, REMEDY))
     }
 }

@@ -46,11 +46,7 @@ impl ReportedProblems {
     /// Returns the problems that have a text, for the agent's own status.
     pub fn described(&self) -> Vec<Problem> {
         let problem = |(kind, what): (&AgentProblem, &Option<String>)| {
-            Some(Problem::new(
-                own_kind(*kind),
-                what.clone()?,
-                remedy(*kind).into(),
-            ))
+            Some(Problem::new(own_kind(*kind), what.clone()?, remedy(*kind)))
         };
         self.current.lock().iter().filter_map(problem).collect()
     }

@@ -52,7 +52,6 @@ use mesh_io::slots::Slots;
 use mesh_link::dial::EarlyBytes;
 use mesh_link::hooks::DialInfo;
 use mesh_link::quic::stall::StallBudget;
-use mesh_proto::diagnosis::received;
 use mesh_proto::name::{AgentName, AgentRef, Cluster};
 use mesh_proto::refusal::Reason;
 use mesh_proto::target::{IpProtocol, Target};
@@ -299,7 +298,7 @@ impl Router {
                 principal: request.principal.clone(),
             })
             .await;
-        result.map_err(|why| Refusal::new(Reason::NotAllowed, received::diagnosis(&why)))
+        result.map_err(|why| Refusal::new(Reason::NotAllowed, why))
     }
 
     /// Decides whether this proxy makes a dial, and returns its destination.

@@ -123,7 +123,7 @@ async fn problems_are_found() -> Result {
             && closed
                 .remedy
                 .as_ref()
-                .is_some_and(|remedy| remedy.contains("quic.listen")),
+                .is_some_and(|remedy| remedy.to_string().contains("quic.listen")),
         "{closed:?}"
     );
 
@@ -158,7 +158,7 @@ async fn problems_are_found() -> Result {
             && stranger
                 .remedy
                 .as_ref()
-                .is_some_and(|remedy| remedy.contains("sha256")),
+                .is_some_and(|remedy| remedy.to_string().contains("sha256")),
         "{stranger:?}"
     );
 
@@ -263,7 +263,7 @@ fn an_ipv6_address_needs_listeners_with_ipv6() -> Result {
         let findings = of(&examination, "ipv6");
         assert_eq!(findings.len(), expected, "{examination:?}");
         for (finding, port) in findings.iter().zip([quic, port]) {
-            let remedy = finding.remedy.as_deref().unwrap_or_default();
+            let remedy = finding.remedy.clone().unwrap_or_default().to_string();
             assert_eq!(finding.state, Health::Warning);
             assert!(remedy.contains(&format!("[::]:{port}")), "{finding:?}");
         }

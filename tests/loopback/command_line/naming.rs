@@ -1,4 +1,4 @@
-//! A program that is installed under another name uses that name in all its texts.
+//! The program suggests commands with the name under which it was started.
 
 use std::os::unix::fs::symlink;
 use std::process::Command;
@@ -94,6 +94,42 @@ fn every_text_has_the_name_of_the_link() -> Result {
         let page = std::fs::read_to_string(pages.join(page))?;
         ensure!(page.contains(text) && former(&page).is_none(), "{page}");
     }
+    Ok(())
+}
+
+#[test]
+fn node_names_itself_in_commands_and_leaves_values_unchanged() -> Result {
+    const NOTE: &str = "run `mesh status`";
+    let dir = TempDir::new()?;
+    let link = dir.path().join("node");
+    symlink(binary::path()?, &link)?;
+    let run = |line: &str, code: i32| -> Result<(String, String)> {
+        let output = Command::new(&link)
+            .args(line.split(' '))
+            .current_dir(dir.path())
+            .env("XDG_CONFIG_HOME", binary::NO_CONFIG_HOME)
+            .output()?;
+        checked(&output, code)
+    };
+    run("certs init --cluster example.com", 0)?;
+    run("certs bundle proxy p1 --output p1.join", 0)?;
+    let config = format!(
+        "join = 'p1.join'\n[[site]]\nname = 'a.example.com'\nagent = 'a1'\ntarget = 'service:web'\n\
+         response_headers = {{ x-note = '{NOTE}' }}\n"
+    );
+    std::fs::write(dir.path().join("p1.toml"), config)?;
+    for line in [
+        "config show --config p1.toml",
+        "config show --json --config p1.toml",
+    ] {
+        let (shown, _) = run(line, 0)?;
+        ensure!(shown.contains(NOTE), "{shown}");
+    }
+
+    let (_, error) = run("config check --role agent", 2)?;
+    ensure!(error.contains("`node certs issue`"), "{error}");
+    let (_, error) = run("forward 1:a1/h:1 --proxy p1", 2)?;
+    ensure!(error.contains("`node login ADDRESS`"), "{error}");
     Ok(())
 }
 

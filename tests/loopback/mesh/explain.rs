@@ -161,8 +161,12 @@ async fn explain_reports_each_step_and_the_remedy() -> Result {
             blocked.step == step && blocked.found.contains(text),
             "{what:?}: {blocked:?}"
         );
-        let found_remedy = blocked.remedy.as_ref().context("no remedy")?;
-        ensure!(found_remedy.contains(remedy), "{what:?}: {blocked:?}");
+        // The refusal of an agent arrives as one text, which ends with its remedy.
+        let advice = match &blocked.remedy {
+            None if what[0] == "a1" && step == "target" => blocked.found.clone(),
+            other => other.as_ref().context("no remedy")?.to_string(),
+        };
+        ensure!(advice.contains(remedy), "{what:?}: {blocked:?}");
     }
     let (text, error) = fleet.exits(&["explain", "a1", &closed_port, "--admin", &urls[1]], 1)?;
     ensure!(

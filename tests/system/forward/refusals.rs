@@ -76,7 +76,6 @@ fn the_suggested_grant_can_be_pasted() -> Result {
     let config = fs::read_to_string(mesh.dir().join("proxy-1.toml"))?;
     for command in [
         &["explain", "a1/unix:/a\"], b"][..],
-        &["forward", "--stdio", "a1/service:web"],
         &["agents", "kick", "a1"],
     ] {
         let args = [

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use super::clean_message;
-use crate::diagnosis::{Diagnosis, received};
+use crate::diagnosis::Diagnosis;
 use crate::refusal::Reason;
 use crate::wire::frame::Ext;
 use crate::wire::limits::MESSAGE_BYTES_MAX;
@@ -38,12 +38,12 @@ impl Refused {
         refused
     }
 
-    /// The inverse of [`Self::of`].
+    /// Returns the message as a diagnosis. A frame has one text for cause and remedy, which stays one text.
     #[doc(hidden)]
     #[must_use]
     pub fn diagnosis(&self) -> Diagnosis {
         let is_marked = ext::get(&self.ext, tags::refused::NEEDS_ALLOW_RULE).is_some();
-        received::diagnosis(&self.message).needing_allow_rule(is_marked)
+        Diagnosis::from(self.message.as_str()).needing_allow_rule(is_marked)
     }
 
     /// Marks that the sender knows the request, which is a flow or a request to resume. Without the mark, version 0.6.0

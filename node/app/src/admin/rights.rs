@@ -102,5 +102,5 @@ pub(super) fn refusal(actor: &Actor, action: &str, permission: Permission) -> Er
         targets: None,
     };
     let diagnosis = Diagnosis::new(cause, grant.to_remedy());
-    ErrorResponse(StatusCode::FORBIDDEN, diagnosis.to_string())
+    ErrorResponse(StatusCode::FORBIDDEN, diagnosis.to_lines())
 }

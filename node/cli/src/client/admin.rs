@@ -37,6 +37,7 @@ pub(crate) use self::selection::{with_client, with_node_client, with_node_or_log
 pub(crate) use self::this_host::default_socket;
 use super::identity::UserIdentity;
 use crate::terminal::error::CliError;
+use crate::terminal::program::PROGRAM;
 
 /// The time limit for a response of a node.
 const RESPONSE_DEADLINE: Duration = Duration::from_secs(30);
@@ -115,7 +116,7 @@ pub(crate) enum ClientError {
     Unreachable {
         url: String,
         reason: String,
-        remedy: &'static str,
+        remedy: String,
     },
     /// The response has not arrived in time. The node may still run, and may have received the request.
     #[error(
@@ -349,23 +350,25 @@ impl AdminClient {
         body: Option<Bytes>,
         token: Option<&String>,
     ) -> Result<(StatusCode, Bytes), ClientError> {
-        let unreachable = |reason: String| ClientError::Unreachable {
+        let unreachable = |reason: String| {
+            ClientError::Unreachable {
             url: self.url.clone(),
             reason,
             remedy: match &self.endpoint {
                 Endpoint::Proxy(_) => {
-                    "check that it runs, that UDP or TCP reaches it, and that it accepts this identity"
+                    "check that it runs, that UDP or TCP reaches it, and that it accepts this identity".into()
                 }
                 Endpoint::Tcp(_) | Endpoint::Unix(_) if self.ignores_login => {
                     "this command acts on one node, so it does not use your login: run it on the host of that node, \
-                     or name one proxy with --proxy"
+                     or name one proxy with --proxy".into()
                 }
                 Endpoint::Tcp(_) | Endpoint::Unix(_) => {
-                    "check that it runs, and run this command as its account, or with sudo for a service, or name its \
+                    format!("check that it runs, and run this command as its account, or with sudo for a service, or name its \
                      listener with --admin or MESH_ADMIN; \
-                     to reach a proxy as a user, see `mesh login --help`"
+                     to reach a proxy as a user, see `{PROGRAM} login --help`")
                 }
             },
+        }
         };
         let timed_out = |reason: String| ClientError::TimedOut {
             url: self.url.clone(),
@@ -444,7 +447,7 @@ mod tests {
     async fn for_each_continues_only_after_refusals() {
         let request = async |item: &&str| {
             let (url, reason) = ("u".to_owned(), (*item).to_owned());
-            let remedy = "r";
+            let remedy = "r".to_owned();
             match *item {
                 "ok" => Ok(()),
                 "down" => Err(ClientError::Unreachable {

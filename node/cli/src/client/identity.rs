@@ -21,13 +21,14 @@ use mesh_io::tasks::Tasks;
 use mesh_user::{LoginEnd, UserConfig, UserDialer, spec};
 use tokio::runtime::Handle;
 
-pub(crate) use self::file::{IdentityFile, NEW_FILE, check_time, import, is_same_mesh};
+pub(crate) use self::file::{IdentityFile, check_time, import, is_same_mesh, new_file_remedy};
 pub(crate) use self::logins::{Login, Logins, SsoOptions};
 pub(crate) use self::renewal::LoginRenewal;
 use super::connection::Notice;
 use crate::process::watch::Scanner;
 use crate::terminal::error::CliError;
 use crate::terminal::print::remark;
+use crate::terminal::program::PROGRAM;
 
 /// The maximum number of proxies of one command.
 const PROXIES_MAX: usize = 16;
@@ -56,13 +57,13 @@ impl UserIdentity {
         }
         match logins.current()? {
             Some(login) => Self::load(login.path(), "the login", verb),
-            None if logins.all().is_ok_and(|all| !all.is_empty()) => Err(CliError::Usage(
-                "no login is selected: run `mesh login --use CLUSTER`, with a cluster of `mesh login --list`".into(),
-            )),
-            None => Err(CliError::Usage(
-                "no identity is named: run `mesh login ADDRESS` or `mesh login alice.join`, write --identity alice.pem, or set MESH_IDENTITY; \
-                 `mesh certs bundle user alice` creates one".into(),
-            )),
+            None if logins.all().is_ok_and(|all| !all.is_empty()) => Err(CliError::Usage(format!(
+                "no login is selected: run `{PROGRAM} login --use CLUSTER`, with a cluster of `{PROGRAM} login --list`"
+            ))),
+            None => Err(CliError::Usage(format!(
+                "no identity is named: run `{PROGRAM} login ADDRESS` or `{PROGRAM} login alice.join`, write --identity alice.pem, or set MESH_IDENTITY; \
+                 `{PROGRAM} certs bundle user alice` creates one"
+            ))),
         }
     }
 

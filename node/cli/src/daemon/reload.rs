@@ -190,7 +190,7 @@ impl Reloader {
             unsettled: Vec::new(),
             is_partly_applied: false,
             retry: None,
-            warnings: loaded.warnings.into_iter().map(|it| it.text).collect(),
+            warnings: loaded.warnings.iter().map(ToString::to_string).collect(),
             tolerated: loaded.tolerated,
         })
     }
@@ -409,7 +409,7 @@ impl Reloader {
             .map(|file| file.display().to_string())
             .collect();
         if let Some(problem) = reload_delayed(&names).filter(|_| files != self.unsettled) {
-            tracing::warn!(target: LOG_TARGET, remedy = problem.remedy, "{}", problem.what);
+            tracing::warn!(target: LOG_TARGET, remedy = problem.remedy.to_string(), "{}", problem.what);
         }
         if let Some(node) = node {
             node.last_reload().set_unsettled(names);

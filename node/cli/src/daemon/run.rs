@@ -33,6 +33,7 @@ use crate::process::runtime::{BLOCKED_GRACE, Signals, block_on, single_threaded}
 use crate::process::sources::SourceArgs;
 use crate::terminal::error::CliError;
 use crate::terminal::output;
+use crate::terminal::program::invocation;
 
 const LOG_TARGET: &str = "node::cli::run";
 
@@ -95,7 +96,7 @@ fn serve(
                     Ok(())
                 });
             }
-            return Err(CliError::Usage(errors.to_string()));
+            return Err(CliError::Usage(errors.to_lines(invocation())));
         }
     };
     prepare(&mut loaded)?;

@@ -5,7 +5,7 @@ use clap_complete::Shell;
 
 use crate::help;
 use crate::terminal::error::CliError;
-use crate::terminal::print::print_unrenamed;
+use crate::terminal::print::print;
 use crate::terminal::program;
 
 /// Arguments of `mesh completions`.
@@ -28,5 +28,5 @@ pub fn run(args: &CompletionsArgs) -> Result<(), CliError> {
     let mut script = Vec::new();
     let mut command = help::command(name);
     clap_complete::generate(args.shell, &mut command, name, &mut script);
-    print_unrenamed(&String::from_utf8_lossy(&script)).map(drop)
+    print(&String::from_utf8_lossy(&script))
 }

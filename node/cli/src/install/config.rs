@@ -9,13 +9,13 @@ use clap::{Args, Subcommand};
 use mesh_config::{
     ConfigErrors, ConfigFiles, PartialCheck, ReloadPlan, ReplacedCertificates, Resolved, Warning,
 };
-use mesh_proto::diagnosis::received;
 use serde_json::json;
 
 use super::setup::recover;
 pub use crate::process::sources::SourceArgs;
 use crate::terminal::error::CliError;
-use crate::terminal::print::{print, print_unrenamed, remark};
+use crate::terminal::print::{print, remark};
+use crate::terminal::program::invocation;
 
 /// Arguments of `mesh config`.
 #[derive(Debug, Args)]
@@ -73,7 +73,7 @@ struct ShowArgs {
 /// [`CliError::Usage`] with all errors of the configuration, one per line.
 pub fn run(args: ConfigArgs) -> Result<(), CliError> {
     let text = match args.verb {
-        Verb::Init(args) => return print_unrenamed(&init::run(&args)?).map(drop),
+        Verb::Init(args) => return print(&init::run(&args)?),
         Verb::Check(args) if args.skip_missing_files => check_without_files(&args)?,
         Verb::Check(args) => summary(&args, check(&args)?),
         Verb::Show(ShowArgs { json, source }) => {
@@ -109,7 +109,9 @@ fn check(args: &CheckArgs) -> Result<Resolved, CliError> {
         )));
     }
     let files = ConfigFiles::staged(staged, place).map_err(|error| {
-        let remedy = error.remedy.unwrap_or("check the path given with --staged");
+        let remedy = error
+            .remedy
+            .unwrap_or_else(|| "check the path given with --staged".into());
         CliError::Usage(format!("{}: {}: {remedy}", staged.display(), error.what))
     })?;
     let loaded = loaded(&args.source, &files)?;
@@ -138,12 +140,14 @@ fn loaded(source: &SourceArgs, files: &ConfigFiles) -> Result<Resolved, CliError
 fn invalid(errors: &ConfigErrors) -> CliError {
     let count = errors.iter().count();
     let noun = if count == 1 { "error" } else { "errors" };
+    let errors = errors.to_lines(invocation());
     CliError::Usage(format!("the configuration has {count} {noun}:\n{errors}"))
 }
 
 fn print_warnings(warnings: &[Warning]) {
     for warning in warnings {
-        remark(&received::to_lines(&format!("warning: {warning}\n")));
+        let text = warning.text.to_lines(invocation());
+        remark(&format!("warning: {text}\n"));
     }
 }
 
@@ -156,7 +160,7 @@ fn check_without_files(args: &CheckArgs) -> Result<String, CliError> {
         .map_err(|errors| invalid(&errors))?;
     print_warnings(&warnings);
     if args.json {
-        let warnings: Vec<&str> = warnings.iter().map(|warning| &*warning.text).collect();
+        let warnings: Vec<String> = warnings.iter().map(Warning::to_string).collect();
         let object = json!({ "warnings": warnings, "unchecked": unchecked });
         return Ok(format!("{object:#}\n"));
     }
@@ -173,7 +177,7 @@ fn check_without_files(args: &CheckArgs) -> Result<String, CliError> {
 fn summary(args: &CheckArgs, loaded: Resolved) -> String {
     let identity = loaded.settings.credentials().identity().to_string();
     let mut text = format!("the configuration is good: {identity}\n");
-    let warnings = Vec::from_iter(loaded.warnings.iter().map(|it| &it.text));
+    let warnings: Vec<String> = loaded.warnings.iter().map(Warning::to_string).collect();
     let mut object = json!({ "identity": identity, "warnings": warnings });
     if let Some(digest) = loaded.settings.config_digest() {
         text += &format!("config digest {digest}\n");

@@ -35,9 +35,8 @@ mod unpack;
 mod user;
 mod verify;
 
-use std::fmt::Display;
 use std::net::{IpAddr, Ipv4Addr};
-use std::path::{MAIN_SEPARATOR, Path, PathBuf};
+use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 use mesh_config::{ConfigFiles, ReloadPlan, ReplacedCertificates, Sources};
@@ -49,6 +48,7 @@ use self::plan::Plan;
 pub(super) use self::plan::installed_credentials;
 use crate::operate::checks::Finding;
 use crate::terminal::error::{CliError, usage};
+use crate::terminal::program::invocation;
 
 /// Arguments of `mesh setup`.
 #[derive(Debug, Args)]
@@ -161,11 +161,8 @@ fn set_up_on(
     plan.lock = lock;
     // Other files may depend on the edits in a file that the plan cannot replace.
     plan.changes(true)?;
-    let loaded = plan
-        .trial(&sources(&plan.config), None)
-        .map_err(|error| usage(without_directory(error, &host.config_dir)))?;
-    let warnings =
-        allow::rule_warnings(&loaded.warnings).map(|it| without_directory(it, &host.config_dir));
+    let loaded = plan.trial(&sources(&plan.config), None).map_err(usage)?;
+    let warnings = allow::rule_warnings(&loaded.warnings);
     // A repeated command can restore shared files that were changed or removed since.
     if let Ok(staged) = proxy_spec(loaded.settings.clone())
         && let Some(installed) = stand_ins::load_valid_part(&plan.config)
@@ -181,12 +178,6 @@ fn set_up_on(
     execute(plan, host, args)
 }
 
-/// Removes the directory from an error or warning about files that are not there yet.
-fn without_directory(message: impl Display, dir: &Path) -> String {
-    let prefix = format!("{}{MAIN_SEPARATOR}", dir.display());
-    message.to_string().replace(&prefix, "")
-}
-
 /// The environment is left out, because a unit does not inherit it.
 fn sources(config: &Path) -> Sources {
     Sources {
@@ -196,6 +187,8 @@ fn sources(config: &Path) -> Sources {
 }
 
 fn load(sources: &Sources, files: &ConfigFiles) -> Result<mesh_config::Resolved, CliError> {
-    mesh_config::load_from(sources, files, ReplacedCertificates::default())
-        .map_err(|errors| usage(format!("the resulting configuration is invalid:\n{errors}")))
+    mesh_config::load_from(sources, files, ReplacedCertificates::default()).map_err(|errors| {
+        let errors = errors.to_lines(invocation());
+        usage(format!("the resulting configuration is invalid:\n{errors}"))
+    })
 }

@@ -14,6 +14,7 @@ use crate::client::admin::{self, AdminArgs, join_errors, json};
 use crate::operate::show::{OutputArgs, show};
 use crate::terminal::error::CliError;
 use crate::terminal::print::{print, render};
+use crate::terminal::program::PROGRAM;
 use crate::terminal::table::{span, table};
 
 /// Arguments of `mesh tunnel`.
@@ -213,7 +214,9 @@ fn list_text(list: &Tunnels) -> String {
         let _ = writeln!(text, "the store {} is not up to date, {reason}", store.url);
     }
     if list.tunnels.is_empty() {
-        text.push_str("there are no tunnels; `mesh tunnel upsert CLUSTER ADDR` stores one\n");
+        text.push_str(&format!(
+            "there are no tunnels; `{PROGRAM} tunnel upsert CLUSTER ADDR` stores one\n"
+        ));
         return text;
     }
     let rows = list.tunnels.iter().map(|tunnel| {

@@ -10,6 +10,7 @@ use super::scope::{missing_text, names};
 use crate::client::admin::{self, AdminArgs, with_query};
 use crate::terminal::error::CliError;
 use crate::terminal::print::{print_while_read, render};
+use crate::terminal::program::PROGRAM;
 use crate::terminal::table::{Tone, or_dash, toned_table};
 
 /// Arguments of `mesh access`.
@@ -87,7 +88,7 @@ fn text(list: &AccessList) -> String {
     let mut text = String::new();
     if let Some(agent) = &list.unknown_agent {
         let line = format!(
-            "no agent {} is known: check the name with `mesh agents`; this would apply to a new agent of that name:",
+            "no agent {} is known: check the name with `{PROGRAM} agents`; this would apply to a new agent of that name:",
             escape::line(agent)
         );
         let _ = writeln!(text, "{}", Tone::Warning.paint(&line));

@@ -32,6 +32,7 @@ use mesh_io::clock::WallClock;
 use mesh_io::net::SystemNetwork;
 use mesh_link::connect::ClientRole;
 use mesh_proto::labels;
+use mesh_proto::remedy::Remedy;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::access::check_access;
@@ -68,7 +69,7 @@ pub struct Finding {
     pub found: String,
     /// What to do about it.
     #[serde(skip_serializing_if = "Option::is_none", default)]
-    pub remedy: Option<String>,
+    pub remedy: Option<Remedy>,
 }
 
 labels! {
@@ -98,7 +99,7 @@ impl Finding {
     pub(crate) fn warning(
         check: &str,
         found: impl Into<String>,
-        remedy: impl Into<String>,
+        remedy: impl Into<Remedy>,
     ) -> Self {
         Self {
             state: Health::Warning,
@@ -115,7 +116,7 @@ impl Finding {
         }
     }
 
-    pub(crate) fn error(check: &str, found: impl Into<String>, remedy: impl Into<String>) -> Self {
+    pub(crate) fn error(check: &str, found: impl Into<String>, remedy: impl Into<Remedy>) -> Self {
         Self {
             state: Health::Error,
             remedy: Some(remedy.into()),
@@ -162,7 +163,7 @@ pub async fn examine(
             findings.extend(
                 errors
                     .iter()
-                    .map(|error| Finding::error("config", error.problem(), error.remedy.as_str())),
+                    .map(|error| Finding::error("config", error.problem(), &error.remedy)),
             );
             None
         }

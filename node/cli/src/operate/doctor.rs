@@ -18,6 +18,7 @@ use crate::process::runtime::block_on;
 use crate::process::sources::{SourceArgs, sets_keys};
 use crate::terminal::error::CliError;
 use crate::terminal::print::{print, render};
+use crate::terminal::program::invocation;
 
 /// The time limit for the answer of the running node.
 const METRICS_DEADLINE: Duration = Duration::from_secs(2);
@@ -141,6 +142,7 @@ pub(crate) fn text(examination: &Examination) -> String {
             finding.found
         );
         if let Some(remedy) = &finding.remedy {
+            let remedy = remedy.to_lines(invocation());
             let _ = writeln!(text, "{:>22}-> {remedy}", "");
         }
     }

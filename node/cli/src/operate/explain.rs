@@ -9,7 +9,6 @@ use mesh_config::api::admin_api::{
     MeshExplanation, PeerStep, Step, StepState,
 };
 use mesh_io::escape;
-use mesh_proto::diagnosis::received;
 use mesh_proto::target::IpProtocol;
 
 use super::scope::{ScopeArgs, Scoped, indented, missing_text, names};
@@ -213,7 +212,10 @@ fn peers_text(own: &str, steps: &[PeerStep], coverage: &Coverage) -> String {
             names(proxies, coverage),
             indented(&step.found, 29)
         ),
-        remedy: step.remedy.as_ref().map(|it| escape::line(it).into_owned()),
+        remedy: step
+            .remedy
+            .as_ref()
+            .map(|remedy| indented(&remedy.to_string(), 29).into()),
         ..*step
     });
     write_steps(&mut text, &Vec::from_iter(shown));
@@ -237,7 +239,6 @@ fn write_steps(text: &mut String, steps: &[Step]) {
             step.found
         );
         if let Some(remedy) = &step.remedy {
-            let remedy = received::to_lines(remedy);
             let _ = writeln!(text, "{:>27}  -> {remedy}", "");
         }
     }

@@ -14,6 +14,7 @@ use super::scope::{ScopeArgs, Scoped, missing_text, names};
 use super::show::{OutputArgs, show_with};
 use crate::client::admin::{AdminArgs, AdminClient, with_query};
 use crate::terminal::error::CliError;
+use crate::terminal::program::PROGRAM;
 use crate::terminal::table::{Tone, or_dash, span, toned_table};
 
 /// The most mistakes, and the most errors of failed orders, that follow the table, because one cause can affect every site.
@@ -62,7 +63,7 @@ pub(crate) fn run(args: &SitesArgs) -> Result<(), CliError> {
                         "its"
                     };
                     format!(
-                        "{owner} has no sites and no ports; `mesh setup site` and `mesh setup port` on {host} host add them\n"
+                        "{owner} has no sites and no ports; `{PROGRAM} setup site` and `{PROGRAM} setup port` on {host} host add them\n"
                     )
                 }
             };
@@ -74,7 +75,7 @@ pub(crate) fn run(args: &SitesArgs) -> Result<(), CliError> {
     )?;
     match (empty, &args.name) {
         (Some(owner), Some(name)) => Err(CliError::Failed(format!(
-            "{owner} has no site or port {name:?}: `mesh sites` lists all"
+            "{owner} has no site or port {name:?}: `{PROGRAM} sites` lists all"
         ))),
         _ => Ok(()),
     }
@@ -237,7 +238,7 @@ fn failed_orders<'a>(sites: impl Iterator<Item = &'a SiteEntry>) -> String {
     let mut text = String::new();
     for (name, error, next) in failed.iter().take(ERRORS_MAX) {
         let line = format!(
-            "the order for {name} failed: {error}; the next one is at {next}, or when you run `mesh certs retry`"
+            "the order for {name} failed: {error}; the next one is at {next}, or when you run `{PROGRAM} certs retry`"
         );
         let _ = writeln!(text, "{}", escape::line(&line));
     }

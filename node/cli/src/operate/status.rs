@@ -15,6 +15,7 @@ pub use super::show::OutputArgs;
 use super::show::{show, show_with};
 use crate::client::admin::{AdminArgs, AdminClient};
 use crate::terminal::error::CliError;
+use crate::terminal::program::PROGRAM;
 use crate::terminal::table::{Tone, millis, or_dash, span, table, toned_table};
 
 /// The most addresses of ingresses that the text of `status` lists.
@@ -163,7 +164,9 @@ pub fn routes(args: &RoutesArgs) -> Result<(), CliError> {
     if is_missing {
         let agent = &args.agent;
         return Err(CliError::Failed(if agent.is_cluster() {
-            format!("{agent} is not connected to any proxy: see `mesh tunnel ls` in that cluster")
+            format!(
+                "{agent} is not connected to any proxy: see `{PROGRAM} tunnel ls` in that cluster"
+            )
         } else {
             format!(
                 "the agent {agent} is not connected to any proxy: check that it runs, and the spelling of its name"
@@ -364,7 +367,7 @@ fn peers_text(peers: &[Peer]) -> String {
             let (name, parts) = (&peer.name, peer.config_differs.join(" and "));
             let _ = writeln!(
                 text,
-                "the {parts} of {name} differ from this proxy's: compare `mesh config show` on both"
+                "the {parts} of {name} differ from this proxy's: compare `{PROGRAM} config show` on both"
             );
         }
     }

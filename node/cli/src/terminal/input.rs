@@ -19,7 +19,7 @@ pub(crate) fn read_input(path: &Path) -> Result<(&Path, String), CliError> {
         (path, read_text_or_pipe(path, PEM_BYTES_MAX))
     };
     let text = text.map_err(|Unreadable { what, remedy }| {
-        let remedy = remedy.unwrap_or("check the path and its permissions");
+        let remedy = remedy.unwrap_or_else(|| "check the path and its permissions".into());
         CliError::Usage(format!("{} {what}: {remedy}", name.display()))
     })?;
     Ok((name, text))

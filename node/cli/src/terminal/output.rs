@@ -12,13 +12,11 @@ use std::thread;
 use mesh_io::clock::WallClock;
 use mesh_io::{escape, message};
 use mesh_link::observe::log::{LineQueue, LogFile, count_dropped_lines, journal};
-use mesh_proto::diagnosis::received;
 use parking_lot::Mutex;
 use tracing::Level;
 
 use super::error::CliError;
 use super::print;
-use super::program::as_typed;
 
 static QUEUE: LineQueue = LineQueue::new(count_dropped_lines);
 
@@ -113,7 +111,7 @@ impl Write for Output {
 
 /// Queues whole lines, or drops them if the queue is full.
 pub(crate) fn write(lines: &str) {
-    QUEUE.push(escape::output(&as_typed(lines)).as_bytes());
+    QUEUE.push(escape::output(lines).as_bytes());
 }
 
 /// Like [`write()`], for the last lines, at which ssh may still have the terminal in raw mode.
@@ -121,7 +119,7 @@ fn write_last(lines: &str) {
     if is_file() {
         return write(lines);
     }
-    let lines = escape::output(&as_typed(lines)).into_owned();
+    let lines = escape::output(lines).into_owned();
     QUEUE.push(print::for_terminal(lines).as_bytes());
 }
 
@@ -163,7 +161,7 @@ fn as_error(text: String) -> String {
 
 /// Writes the reason why the program fails. With a log file, standard error receives it too.
 pub fn print_error(error: &CliError) {
-    let text = received::to_lines(&format!("error: {error}\n"));
+    let text = format!("error: {error}\n");
     let text = || as_error(message::bounded(&text));
     if !IS_STARTED.load(Ordering::Acquire) {
         return print::remark(&text());

@@ -8,7 +8,6 @@ use mesh_io::escape;
 use serde::Serialize;
 
 use super::error::CliError;
-use super::program::as_typed;
 
 /// Prints a text, with colours if they are enabled.
 ///
@@ -23,14 +22,6 @@ pub(crate) fn print(text: &str) -> Result<(), CliError> {
 /// # Errors
 /// As [`print`].
 pub(crate) fn print_while_read(text: &str) -> Result<bool, CliError> {
-    print_unrenamed(&as_typed(text))
-}
-
-/// As [`print_while_read`], for a script or a config, into which the path of this program does not belong.
-///
-/// # Errors
-/// As [`print`].
-pub(crate) fn print_unrenamed(text: &str) -> Result<bool, CliError> {
     match write(&mut anstream::stdout().lock(), text) {
         Ok(()) => Ok(true),
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(false),
@@ -56,7 +47,7 @@ pub(crate) fn render<T: Serialize>(
 
 /// Prints a remark on standard error; ignores errors.
 pub(crate) fn remark(text: &str) {
-    let _ = write(&mut io::stderr().lock(), &as_typed(text));
+    let _ = write(&mut io::stderr().lock(), text);
 }
 
 /// Like [`remark`], in place of the current line of a terminal.
@@ -64,7 +55,7 @@ pub(crate) fn replace_remark(text: &str) {
     let mut stderr = io::stderr().lock();
     // Return to the start of the line, and clear it.
     let _ = stderr.write_all(b"\r\x1b[K");
-    let _ = write(&mut stderr, &as_typed(text));
+    let _ = write(&mut stderr, text);
 }
 
 /// ssh puts its terminal into raw mode, in which a line feed does not return the cursor. Lines for standard error then

@@ -1,21 +1,31 @@
-//! The name of this program in its texts. It can be started as `node` or under any other name;
-//! commands in the texts must then have that name.
+//! The name of this program in its texts. It can be started as `node`, as `.\mesh` or under any other name.
+//!
+//! A message of the command line writes [`PROGRAM`] where it names a command, and a remedy is rendered for
+//! [`invocation`]. Finished output is never rewritten, because it contains users' values. Texts of other processes,
+//! logs and files say `mesh`, which every package installs, and which cargo builds beside `node`.
 
-use std::borrow::Cow;
+use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
 use mesh_os::fs::canonicalize;
 use mesh_os::shell;
+use mesh_proto::remedy::Invocation;
 
-/// The default name, which all texts of the source use.
-const DEFAULT_NAME: &str = "mesh";
+/// The name of a program that was started without one.
+const DEFAULT_NAME: &str = Invocation::DEFAULT.program;
 
-/// The forms in which texts quote a command: with arguments and alone.
-const QUOTED: [&str; 2] = ["`mesh ", "`mesh`"];
+/// Writes [`name`] in a format string.
+pub(crate) const PROGRAM: ProgramName = ProgramName;
 
-/// The start of example lines.
-const EXAMPLE: &str = "\n  mesh ";
+/// The type of [`PROGRAM`].
+pub(crate) struct ProgramName;
+
+impl fmt::Display for ProgramName {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(name())
+    }
+}
 
 /// The name with which this program was started, without a directory or `.exe`.
 pub(crate) fn bare_name() -> &'static str {
@@ -33,41 +43,20 @@ pub(crate) fn name() -> &'static str {
     COMMAND.get_or_init(|| shell::own_command(bare_name()))
 }
 
-/// Replaces the default name in the commands that `text` quotes.
-#[must_use]
-pub fn as_typed(text: &str) -> Cow<'_, str> {
-    renamed(text, name())
-}
-
-/// Like [`as_typed`], for a file, which other hosts may use.
-pub(crate) fn with_bare_name(text: &str) -> Cow<'_, str> {
-    renamed(text, bare_name())
-}
-
-fn renamed<'t>(text: &'t str, name: &str) -> Cow<'t, str> {
-    if name == DEFAULT_NAME {
-        return Cow::Borrowed(text);
+/// How the user of this process runs the commands of a remedy.
+pub(crate) fn invocation() -> Invocation<'static> {
+    Invocation {
+        program: name(),
+        quote: shell::word,
     }
-    let mut renamed = Cow::Borrowed(text);
-    for quoted in QUOTED {
-        if renamed.contains(quoted) {
-            let mut new = quoted.replace(DEFAULT_NAME, name);
-            // In JSON, the command is inside a string.
-            if ["{", "[{", "[\"", "[\n"]
-                .iter()
-                .any(|it| text.starts_with(it))
-            {
-                new = new.replace('\\', r"\\");
-            }
-            renamed = Cow::Owned(renamed.replace(quoted, &new));
-        }
-    }
-    renamed
 }
 
-/// Replaces the name in the quoted commands and the example lines of a help text.
+/// Fills in the name in the quoted commands and the example lines of a help text. Doc comments cannot have placeholders,
+/// and the help contains no value of a user.
 pub(crate) fn renamed_help(text: &str, name: &str) -> String {
-    renamed(text, name).replace(EXAMPLE, &EXAMPLE.replace(DEFAULT_NAME, name))
+    text.replace("`mesh ", &format!("`{name} "))
+        .replace("`mesh`", &format!("`{name}`"))
+        .replace("\n  mesh ", &format!("\n  {name} "))
 }
 
 /// The absolute path of this program. Prefers the entry in `PATH`, and then the path with which it was started, because
@@ -101,19 +90,11 @@ mod tests {
     #[test]
     fn quoted_commands_use_the_program_name() {
         let text = "the mesh lacks a1; see `mesh routes a1` and `mesh peers`, or start `mesh`";
-        assert_eq!(renamed(text, "mesh"), text);
+        assert_eq!(renamed_help(text, "mesh"), text);
         assert_eq!(
-            renamed(text, "node"),
+            renamed_help(text, "node"),
             "the mesh lacks a1; see `node routes a1` and `node peers`, or start `node`"
         );
-    }
-
-    #[test]
-    fn a_path_of_windows_keeps_json_valid() {
-        let json = renamed(r#"{"remedy":"run `mesh login`"}"#, r".\mesh");
-        let value: serde_json::Value = serde_json::from_str(&json).unwrap();
-        assert_eq!(value["remedy"], r"run `.\mesh login`");
-        assert_eq!(renamed("run `mesh`", r".\mesh"), r"run `.\mesh`");
     }
 
     /// Every text of every verb and argument is covered.

@@ -38,12 +38,13 @@ use serde::Serialize;
 use tokio::sync::mpsc;
 
 use crate::client::connection::{self, Notice};
-use crate::client::identity::{self, Login, Logins, NEW_FILE, UserIdentity};
+use crate::client::identity::{self, Login, Logins, UserIdentity, new_file_remedy};
 use crate::process::runtime::block_on;
 use crate::process::sources::variables;
 use crate::terminal::error::CliError;
 use crate::terminal::input::read_input;
 use crate::terminal::print::{print, remark, render};
+use crate::terminal::program::PROGRAM;
 use crate::terminal::table::{Tone, or_dash, toned_table};
 
 /// How long a proxy may take to accept the identity. After that, it is stored unchecked.
@@ -175,7 +176,9 @@ pub(crate) fn logout(args: &LogoutArgs) -> Result<(), CliError> {
     let login = match &args.cluster {
         Some(cluster) => existing(&logins, cluster)?,
         None => logins.current()?.ok_or_else(|| {
-            CliError::Usage("no login is selected: name a cluster of `mesh login --list`".into())
+            CliError::Usage(format!(
+                "no login is selected: name a cluster of `{PROGRAM} login --list`"
+            ))
         })?,
     };
     block_on(async {
@@ -184,7 +187,9 @@ pub(crate) fn logout(args: &LogoutArgs) -> Result<(), CliError> {
     })?;
     let mut text = format!("logged out of {}\n", login.cluster);
     if matches!(logins.current(), Ok(None)) && !logins.all()?.is_empty() {
-        text.push_str("next: select another login with `mesh login --use CLUSTER`\n");
+        text.push_str(&format!(
+            "next: select another login with `{PROGRAM} login --use CLUSTER`\n"
+        ));
     }
     print(&text)
 }
@@ -243,8 +248,9 @@ async fn store(path: &Path, args: &LoginArgs, logins: &Logins) -> Result<(), Cli
     };
     if let Admission::Rejected(why) = &admission {
         return Err(CliError::Failed(format!(
-            "cannot log in with {}: {why}; {NEW_FILE}",
-            name.display()
+            "cannot log in with {}: {why}; {remedy}",
+            name.display(),
+            remedy = new_file_remedy()
         )));
     }
     // The file may be denied, and the stored key may be the only copy.
@@ -254,7 +260,7 @@ async fn store(path: &Path, args: &LoginArgs, logins: &Logins) -> Result<(), Cli
             .is_some_and(|known| known != credentials.chain())
     {
         return Err(CliError::Failed(format!(
-            "keeping the login to {cluster}, because no proxy has accepted {}: {why}; try again, or run `mesh logout {cluster}` first",
+            "keeping the login to {cluster}, because no proxy has accepted {}: {why}; try again, or run `{PROGRAM} logout {cluster}` first",
             name.display()
         )));
     }
@@ -309,9 +315,13 @@ async fn report(login: &Login, admission: Admission) -> Result<(), CliError> {
     let _ = writeln!(text, "stored in {}", login.path().display());
     if login.ssh_key_path().exists() {
         super::ssh_config::note_outdated(login);
-        text.push_str("the login includes an ssh certificate, for `mesh ssh ACCOUNT@AGENT`\n");
+        text.push_str(&format!(
+            "the login includes an ssh certificate, for `{PROGRAM} ssh ACCOUNT@AGENT`\n"
+        ));
     }
-    text.push_str("next: `mesh agents`, `mesh forward`, or `mesh ssh-config --append`\n");
+    text.push_str(&format!(
+        "next: `{PROGRAM} agents`, `{PROGRAM} forward`, or `{PROGRAM} ssh-config --append`\n"
+    ));
     print(&text)
 }
 
@@ -339,7 +349,7 @@ fn check_same_user(stored: &Credentials, new: &Credentials) -> Result<(), CliErr
         format!("as {}", identity.name)
     };
     Err(CliError::Usage(format!(
-        "already logged in to {cluster} {difference}: run `mesh logout {cluster}` first, or use the file with --identity",
+        "already logged in to {cluster} {difference}: run `{PROGRAM} logout {cluster}` first, or use the file with --identity",
         cluster = identity.cluster
     )))
 }
@@ -434,7 +444,7 @@ fn list(logins: &Logins) -> Result<Vec<ListedLogin>, CliError> {
 
 fn list_text(logins: &[ListedLogin]) -> String {
     if logins.is_empty() {
-        return "not logged in: run `mesh login ADDRESS` or `mesh login FILE`\n".to_owned();
+        return format!("not logged in: run `{PROGRAM} login ADDRESS` or `{PROGRAM} login FILE`\n");
     }
     let rows = logins.iter().map(|login| {
         let (tone, state) = match (&login.error, login.expired) {

@@ -31,7 +31,7 @@ use crate::process::logging::{init_log, report_dropped};
 use crate::process::runtime::{Signals, block_on_with_grace};
 use crate::process::sources::variables;
 use crate::terminal::error::CliError;
-use crate::terminal::program;
+use crate::terminal::program::{self, PROGRAM};
 
 const LOG_TARGET: &str = "node::cli::share";
 
@@ -82,9 +82,9 @@ pub(crate) fn run(args: &ShareArgs) -> Result<(), CliError> {
         return Err(CliError::Usage("--join: use the file of an agent".into()));
     };
     if config.common.credentials.enrolment().is_some() {
-        return Err(CliError::Usage(
-            "--join: an enrolment file has no fixed name for the share: use a file of `mesh certs bundle agent NAME`".into(),
-        ));
+        return Err(CliError::Usage(format!(
+            "--join: an enrolment file has no fixed name for the share: use a file of `{PROGRAM} certs bundle agent NAME`"
+        )));
     }
     let _flush = crate::terminal::output::start(report_dropped)?;
     init_log(&config.common.log)?;

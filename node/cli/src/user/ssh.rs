@@ -8,6 +8,7 @@ use mesh_proto::name::NodeName;
 
 use super::ssh_options::{SshOptionArgs, SshOptions};
 use crate::terminal::error::{CliError, failed, usage};
+use crate::terminal::program::PROGRAM;
 
 /// The options of OpenSSH that take a value.
 const WITH_VALUE: &str = "BDEFIJLOPQRSWbceilmopw";
@@ -41,7 +42,7 @@ pub(crate) fn run(args: &SshArgs) -> Result<(), CliError> {
 }
 
 /// Adds the cluster to the agent's name, so that known hosts and the user's config apply as with `mesh ssh-config`.
-fn with_full_host(arguments: &[OsString], cluster: &str) -> Result<Vec<OsString>, &'static str> {
+fn with_full_host(arguments: &[OsString], cluster: &str) -> Result<Vec<OsString>, String> {
     const NO_AGENT: &str =
         "the destination is not an agent: write [ACCOUNT@]AGENT, as in deploy@a1";
     let mut arguments = arguments.to_vec();
@@ -53,7 +54,9 @@ fn with_full_host(arguments: &[OsString], cluster: &str) -> Result<Vec<OsString>
             break argument;
         };
         if flags.len() > 1 && flags.starts_with('-') {
-            return Err("ssh has no long options: put those of `mesh ssh --help` first");
+            return Err(format!(
+                "ssh has no long options: put those of `{PROGRAM} ssh --help` first"
+            ));
         }
         if flags
             .find(|flag| WITH_VALUE.contains(flag))
@@ -71,7 +74,7 @@ fn with_full_host(arguments: &[OsString], cluster: &str) -> Result<Vec<OsString>
         .split('.')
         .any(|label| label.parse::<NodeName>().is_err())
     {
-        return Err(NO_AGENT);
+        return Err(NO_AGENT.into());
     }
     if !host.contains('.') {
         destination.push(format!(".{cluster}"));

@@ -12,6 +12,7 @@ use super::ssh_options::{SshOptionArgs, SshOptions};
 use crate::client::identity::Login;
 use crate::terminal::error::CliError;
 use crate::terminal::print::{print, remark};
+use crate::terminal::program::PROGRAM;
 
 /// The size limit of the config to which lines are appended, in bytes.
 const CONFIG_BYTES_MAX: u64 = 16 << 20;
@@ -109,7 +110,7 @@ pub(super) fn note_outdated(login: &Login) {
             && find("CertificateFile", &login.ssh_key_path()).is_none()
         {
             remark(&format!(
-                "note: {}:{line} does not use your ssh certificate yet: repeat your `mesh ssh-config` with --append\n",
+                "note: {}:{line} does not use your ssh certificate yet: repeat your `{PROGRAM} ssh-config` with --append\n",
                 path.display()
             ));
         }

@@ -9,6 +9,7 @@ use std::fmt::Display;
 use mesh_proto::actor::Actor;
 use mesh_proto::grant::{AgentPattern, Grant, Permission, Policy, PrincipalPattern, TargetPattern};
 use mesh_proto::principal::Principal;
+use mesh_proto::remedy::Remedy;
 use mesh_proto::site::SiteTable;
 
 use super::entrances::entrances;
@@ -52,19 +53,24 @@ impl<'a> Published<'a> {
             return;
         };
         let first_key = self.key_of(*first);
-        let mut warn = |key: &str, text: &str| check.warn_of(WarningKind::MissingGrant, key, text);
+        let mut warn =
+            |key: &str, text: Remedy| check.warn_of(WarningKind::MissingGrant, key, text);
         for (entrance, grant) in missing.iter().take(WARNINGS_MAX) {
             let clients = match entrance.site() {
                 Some(site) => format!("the visitors of {}", site.label),
                 None => "its clients".to_owned(),
             };
-            let remedy = grant.to_remedy();
-            let text = format!("{clients} choose their target, and have no grant; {remedy}");
-            warn(&self.key_of(*entrance), &text);
+            let text = Remedy::from(format!(
+                "{clients} choose their target, and have no grant; "
+            ))
+            .then(grant.to_remedy());
+            warn(&self.key_of(*entrance), text);
         }
         if let further @ 1.. = missing.len().saturating_sub(WARNINGS_MAX) {
-            let text = format!("{further} more grants are missing: `mesh sites` shows where");
-            warn(&first_key, &text);
+            let text = Remedy::from(format!("{further} more grants are missing: "))
+                .command("sites")
+                .then(" shows where");
+            warn(&first_key, text);
         }
         if !policy.has_default_dial() {
             return;
@@ -72,17 +78,17 @@ impl<'a> Published<'a> {
 
         let replacements = self.replacements();
         for grant in replacements.iter().take(WARNINGS_MAX) {
-            let text = format!(
-                "the first grant for an ingress closes the other sites and ports; to keep them open, also add to \
-                 the config of every proxy: [[grant]] {grant}"
-            );
-            warn(&first_key, &text);
+            let text = Remedy::from("the first grant for an ingress closes the other sites and ports; to keep them open, also add to \
+                 the config of every proxy:").tables("grant", [grant.entries()]);
+            warn(&first_key, text);
         }
         if let further @ 1.. = replacements.len().saturating_sub(WARNINGS_MAX) {
-            let text = format!(
-                "the other sites and ports then need {further} more grants: `mesh access anyone` lists their targets"
-            );
-            warn(&first_key, &text);
+            let text = Remedy::from(format!(
+                "the other sites and ports then need {further} more grants: "
+            ))
+            .command("access anyone")
+            .then(" lists their targets");
+            warn(&first_key, text);
         }
     }
 
@@ -104,9 +110,11 @@ impl<'a> Published<'a> {
                 grant.agents = offer.agent_pattern().map(|agent| vec![agent]);
                 grant.targets = offer.target_pattern().map(|target| vec![target]);
             }
-            let remedy = grant.to_remedy();
-            let text = format!("admits {kind}s, but no grant lets one of them dial; {remedy}");
-            check.warn(&self.key_of(entrance), &text);
+            let text = Remedy::from(format!(
+                "admits {kind}s, but no grant lets one of them dial; "
+            ))
+            .then(grant.to_remedy());
+            check.warn(&self.key_of(entrance), text);
         }
     }
 

@@ -5,6 +5,7 @@ use std::fmt;
 
 use data_encoding::BASE64URL_NOPAD;
 use http::Uri;
+use mesh_proto::remedy::Remedy;
 use mesh_proto::site::SiteTable;
 use mesh_proto::target::HostName;
 use rustls::pki_types::CertificateDer;
@@ -79,7 +80,9 @@ pub(super) fn check_rules(
             check.error(
                 &key,
                 "ACME orders certificates for the names of sites, and this ingress serves none",
-                "use kind = \"sites\", or set cert and key instead",
+                Remedy::from("use ")
+                    .entry("kind", "sites")
+                    .then(", or set cert and key instead"),
             );
             continue;
         }
@@ -97,7 +100,9 @@ pub(super) fn check_rules(
             check.error(
                 &key,
                 "ACME may connect to another proxy",
-                "set proxy.share_acme_keys = true on every proxy, or set cert and key instead",
+                Remedy::from("set ")
+                    .entry("proxy.share_acme_keys", true)
+                    .then(" on every proxy, or set cert and key instead"),
             );
         }
         if matches!(proxy.state_dir, Some(None)) {
@@ -114,9 +119,11 @@ pub(super) fn check_rules(
         for name in names.iter().filter(|name| name.starts_with('*')) {
             let found = sites.lookup(name);
             let remedy = if found.is_some_and(|it| it.sites().any(Site::is_templated)) {
-                "set acme_on_demand = true in that site, or set cert and key instead"
+                Remedy::from("set ")
+                    .entry("acme_on_demand", true)
+                    .then(" in that site, or set cert and key instead")
             } else {
-                "set cert and key instead"
+                "set cert and key instead".into()
             };
             check.error(&key, format!("ACME needs DNS for {name}"), remedy);
         }

@@ -3,6 +3,9 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+use mesh_proto::remedy::Remedy;
+use serde_json::json;
+
 use super::auth::{IngressAuth, load_tokens};
 use crate::checker::Checker;
 use crate::declare::{section, settings};
@@ -114,7 +117,8 @@ pub(super) fn validate(
             return check.reject(
                 &key,
                 format!("{address} can be reached from other hosts, and there is no admin.auth"),
-                "listen on a loopback address or a Unix socket, or add auth = { tokens_file = \"…\" }",
+                Remedy::from("listen on a loopback address or a Unix socket, or add ")
+                    .entry("auth", json!({ "tokens_file": "…" })),
             );
         }
         check.warn(&key, "tokens cross the network in the clear: listen on a loopback address or a Unix socket, or put a TLS proxy before it");

@@ -6,8 +6,10 @@ use std::sync::Arc;
 use certs::Credentials;
 use http::{HeaderName, Uri};
 use mesh_proto::grant::{Grant, Permission};
+use mesh_proto::remedy::Remedy;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
+use serde_json::json;
 
 use super::authorities::Authorities;
 use super::login::{LoginService, parse_field_name, parse_url};
@@ -17,8 +19,13 @@ use crate::declare::section;
 use crate::secret::{TOKENS_FILE_BYTES_MAX, TokenTable, placeholder_faults, quoted_lines};
 use crate::values::{flag, path, string};
 
-pub(super) const AUTH_FORMS: &str =
-    "auth = { tokens_file = \"…\" } or auth = { client_ca = \"…\" }";
+/// The usual values of `auth`, for a remedy.
+pub(super) fn auth_forms() -> Remedy {
+    Remedy::default()
+        .entry("auth", json!({ "tokens_file": "…" }))
+        .then(" or ")
+        .entry("auth", json!({ "client_ca": "…" }))
+}
 
 /// The authentication of an ingress, a site or the admin listener. It is cloned and compared in constant time.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -150,7 +157,10 @@ impl IngressAuthSection {
                 let what = "names both tokens_file and client_ca";
                 check.reject(&key("auth"), what, "remove one of the two")
             }
-            (None, None) => check.missing(&key("auth.tokens_file"), &format!("write {AUTH_FORMS}")),
+            (None, None) => check.missing(
+                &key("auth.tokens_file"),
+                Remedy::from("write ").then(auth_forms()),
+            ),
             (Some(path), None) => Some(AuthMethod::File(AuthFile::Tokens(path))),
             (None, Some(path)) => Some(AuthMethod::File(AuthFile::ClientCa(path))),
         }
@@ -225,7 +235,7 @@ fn read_client_ca(check: &mut Checker<'_>, key: &str, path: &Path) -> Option<Aut
     let path = path.display();
     check.warn(
         key,
-        &format!("{path} has no authority, so every client is rejected: add its certificate"),
+        format!("{path} has no authority, so every client is rejected: add its certificate"),
     );
     Some(Vec::new().into())
 }
@@ -257,13 +267,13 @@ fn read_tokens(check: &mut Checker<'_>, key: &str, path: &Path) -> Option<Arc<To
             if table.is_empty() {
                 check.warn(
                     key,
-                    &format!(
+                    format!(
                         "{path} has no token, so every client is rejected: add a line `name:token`"
                     ),
                 );
             }
             for line in quoted_lines(&text) {
-                check.warn(key, &format!("{path}:{line}: the token is in quotes, which clients must send as a part of it: remove the quotes"));
+                check.warn(key, format!("{path}:{line}: the token is in quotes, which clients must send as a part of it: remove the quotes"));
             }
             Some(Arc::new(table))
         }

@@ -6,6 +6,7 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
 
 use mesh_proto::grant::{AgentPattern, Grant, Permission, PrincipalPattern, TargetPattern};
+use mesh_proto::remedy::Remedy;
 
 use super::sets;
 use crate::Origin;
@@ -108,8 +109,13 @@ fn check_limits(check: &mut Checker<'_>, table: &str, grant: &Grant) -> Option<(
     };
     check.reject(
         &full_key(table, "may"),
-        format!("gives {rights} for the whole cluster, because agents and targets limit only \"dial\""),
-        format!("if you intend that, remove this grant, and add to the config of every proxy: [[grant]] {for_dials} [[grant]] {for_cluster}"),
+        format!(
+            "gives {rights} for the whole cluster, because agents and targets limit only \"dial\""
+        ),
+        Remedy::from(
+            "if you intend that, remove this grant, and add to the config of every proxy:",
+        )
+        .tables("grant", [for_dials.entries(), for_cluster.entries()]),
     )
 }
 

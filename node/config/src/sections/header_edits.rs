@@ -6,6 +6,8 @@ use std::net::IpAddr;
 use http::header::HOST;
 use http::{HeaderMap, HeaderName, HeaderValue};
 
+use mesh_proto::remedy::Remedy;
+
 use super::login::parse_field_name;
 use crate::checker::Checker;
 use crate::key::{Shape, full_key};
@@ -100,7 +102,9 @@ pub(super) fn secret_header_edits() -> Setting<HeaderEdits> {
             if value == MASK {
                 check.warn(
                     &full_key(key, name),
-                    "has the masked value of `mesh config show`: write the real one",
+                    Remedy::from("has the masked value of ")
+                        .command("config show")
+                        .then(": write the real one"),
                 );
             } else if !matches!(value.as_str().map(str::trim_ascii), Some("" | CLIENT)) {
                 *value = MASK.into();

@@ -6,6 +6,7 @@ use std::ops::RangeInclusive;
 use http::StatusCode;
 use http::uri::PathAndQuery;
 use mesh_proto::name::ServiceName;
+use mesh_proto::remedy::Remedy;
 
 use super::agent::ServiceSection;
 use crate::checker::Checker;
@@ -59,7 +60,9 @@ pub(super) fn validate(
             for key in ["check_host", "check_status"].map(|name| format!("service[{index}].{name}"))
             {
                 if check.is_set(&key) {
-                    let remedy = "write a path, as in check = \"/healthz\", or remove this key";
+                    let remedy = Remedy::from("write a path, as in ")
+                        .entry("check", "/healthz")
+                        .then(", or remove this key");
                     check.error(&key, "has no effect without a path in check", remedy);
                 }
             }

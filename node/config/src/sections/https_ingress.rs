@@ -70,7 +70,7 @@ pub(super) fn warn_of_loops(check: &mut Checker<'_>, all: &[IngressConfig]) {
         };
         check.warn(
             &format!("ingress[{position}].{key}"),
-            &format!(
+            format!(
                 "has networks that the ingress at {} lacks, so HTTPS visitors that arrive here through them are \
                  redirected without end: write the same list in both",
                 https.listen

@@ -3,12 +3,14 @@
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
+use mesh_proto::remedy::Remedy;
 use mesh_proto::target::HostName;
+use serde_json::json;
 
 use super::acme::AcmeSettings;
-use super::auth::{AUTH_FORMS, AuthFile, AuthMethod, IngressAuth, IngressAuthSection};
+use super::auth::{AuthFile, AuthMethod, IngressAuth, IngressAuthSection, auth_forms};
 use super::clients::{ClientNetworks, allow_from, deny_from, warn_if_all_denied};
-use super::ingress_gateway::USE_CONNECT;
+use super::ingress_gateway::use_connect;
 use super::ingress_kind::{KindKeys, KindSection, KindSpec};
 use super::ingress_port::{permit_udp, read_port_count};
 use super::ingress_spec::IngressProtocol;
@@ -150,7 +152,8 @@ impl IngressSection {
             check.error(
                 &tls_key,
                 what,
-                "write one certificate, tls = { cert = \"…\", key = \"…\" }",
+                Remedy::from("write one certificate, ")
+                    .entry("tls", json!({ "cert": "…", "key": "…" })),
             );
         }
         let port_count = read_port_count(check, table, kind);
@@ -168,7 +171,7 @@ impl IngressSection {
         if kind_keys.public_url.is_some() && auth != IngressAuth::Users {
             check.warn(
                 &full_key(table, "public_url"),
-                "has no effect without auth = { users = true }",
+                Remedy::from("has no effect without ").entry("auth", json!({ "users": true })),
             );
         }
         warn_if_all_denied(
@@ -203,14 +206,22 @@ impl IngressSection {
                 return Some(IngressAuth::Open);
             }
             let forms = match self.kind {
-                Some(kind) if !kind.carries_tokens => "auth = { client_ca = \"…\" } with tls",
-                Some(_) if self.is_socks5() => "auth = { tokens_file = \"…\" }",
-                Some(_) | None => AUTH_FORMS,
+                Some(kind) if !kind.carries_tokens => Remedy::default()
+                    .entry("auth", json!({ "client_ca": "…" }))
+                    .then(" with tls"),
+                Some(_) if self.is_socks5() => {
+                    Remedy::default().entry("auth", json!({ "tokens_file": "…" }))
+                }
+                Some(_) | None => auth_forms(),
             };
             return check.reject(
                 &full_key(table, "listen"),
                 format!("{listen} can be reached from other hosts, and has no authentication"),
-                format!("add {forms}, or open = true to accept every client"),
+                Remedy::from("add ")
+                    .then(forms)
+                    .then(", or ")
+                    .entry("open", true)
+                    .then(" to accept every client"),
             );
         }
         if self.is_plain() && !self.listener.allow_from.as_ref()?.is_restricted() {
@@ -221,7 +232,7 @@ impl IngressSection {
             };
             check.warn(
                 &full_key(table, "open"),
-                &format!(
+                format!(
                     "every client that reaches {listen} may use it, and in the clear: \
                      add {missing} unless that is intended"
                 ),
@@ -239,14 +250,14 @@ impl IngressSection {
         let key = |name: &str| format!("{table}.{name}");
         match auth.into_method(check, table, self.listener.open?)? {
             AuthMethod::Users if self.is_socks5() => {
-                check.reject(&key("auth.users"), NO_SOCKS_CERTIFICATES, USE_CONNECT)
+                check.reject(&key("auth.users"), NO_SOCKS_CERTIFICATES, use_connect())
             }
             AuthMethod::Users if self.kind?.has_sites && self.is_plain() => {
                 let what = "needs tls: the proxy's own certificate covers no site";
                 check.reject(
                     &key("auth.users"),
                     what,
-                    "add tls = { cert = \"…\", key = \"…\" }",
+                    Remedy::from("add ").entry("tls", json!({ "cert": "…", "key": "…" })),
                 )
             }
             AuthMethod::Users => Some(IngressAuth::Users),
@@ -258,20 +269,24 @@ impl IngressSection {
                 check.reject(&key("auth.forward_auth"), what, "use tokens_file")
             }
             AuthMethod::File(AuthFile::ClientCa(_)) if self.is_socks5() => {
-                check.reject(&key("auth.client_ca"), NO_SOCKS_CERTIFICATES, USE_CONNECT)
+                check.reject(&key("auth.client_ca"), NO_SOCKS_CERTIFICATES, use_connect())
             }
             AuthMethod::Login(login) => {
                 let key = key("auth.forward_auth");
                 if let Some(KindSpec { name, .. }) = self.kind.filter(|kind| !kind.carries_tokens) {
                     let what = format!("cannot work for kind {name:?}: it needs HTTP requests");
-                    return check.reject(&key, what, "use client_ca with tls, or open = true");
+                    return check.reject(
+                        &key,
+                        what,
+                        Remedy::from("use client_ca with tls, or ").entry("open", true),
+                    );
                 }
                 if let Some(listen) = self.exposed_address()
                     && self.is_plain()
                 {
                     check.warn(
                         &key,
-                        &format!("logins cross the network to {listen} in the clear: add tls"),
+                        format!("logins cross the network to {listen} in the clear: add tls"),
                     );
                 }
                 Some(IngressAuth::Login(login))
@@ -281,20 +296,27 @@ impl IngressSection {
                 if let Some(KindSpec { name, .. }) = self.kind.filter(|kind| !kind.carries_tokens) {
                     let what =
                         format!("cannot work for kind {name:?}: a raw port carries no token");
-                    return check.reject(&key, what, "use client_ca with tls, or open = true");
+                    return check.reject(
+                        &key,
+                        what,
+                        Remedy::from("use client_ca with tls, or ").entry("open", true),
+                    );
                 }
                 let tokens = file.load(check, table)?;
                 if let Some(listen) = self.exposed_address()
                     && self.is_plain()
                 {
                     let remedy = if self.is_socks5() {
-                        USE_CONNECT
+                        use_connect()
                     } else {
-                        "add tls"
+                        "add tls".into()
                     };
                     check.warn(
                         &key,
-                        &format!("tokens cross the network to {listen} in the clear: {remedy}"),
+                        Remedy::from(format!(
+                            "tokens cross the network to {listen} in the clear: "
+                        ))
+                        .then(remedy),
                     );
                 }
                 Some(tokens)
@@ -305,7 +327,11 @@ impl IngressSection {
                 if self.is_plain() {
                     let what =
                         "needs tls: a client presents its certificate during the TLS handshake";
-                    return check.reject(&key, what, "add tls = { cert = \"…\", key = \"…\" }");
+                    return check.reject(
+                        &key,
+                        what,
+                        Remedy::from("add ").entry("tls", json!({ "cert": "…", "key": "…" })),
+                    );
                 }
                 auth
             }

@@ -1,5 +1,7 @@
 //! The ingresses `socks5` and `connect`, whose clients name the target.
 
+use mesh_proto::remedy::Remedy;
+
 use super::backend::AgentSelector;
 use super::ingress_kind::KindSection;
 use super::ingress_spec::IngressProtocol;
@@ -8,7 +10,11 @@ use crate::key::full_key;
 use crate::reload::Reloaded;
 
 /// The remedy for a `socks5` ingress that needs encryption or certificates.
-pub(super) const USE_CONNECT: &str = "use kind = \"connect\" with tls";
+pub(super) fn use_connect() -> Remedy {
+    Remedy::from("use ")
+        .entry("kind", "connect")
+        .then(" with tls")
+}
 
 /// The protocol in which a client names its target.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -56,7 +62,7 @@ pub(super) fn read_socks5(check: &mut Checker<'_>, table: &str) -> Option<Ingres
     let key = full_key(table, "tls");
     if check.is_set(&key) {
         let what = "cannot work for kind \"socks5\": SOCKS clients do not speak TLS";
-        check.error(&key, what, USE_CONNECT);
+        check.error(&key, what, use_connect());
     }
     GatewaySpec::read(check, table).map(IngressProtocol::Socks5)
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use mesh_proto::remedy::Remedy;
 use mesh_proto::target::{TargetRange, UnequalPorts};
 use mesh_proto::{IpProtocol, Principal, Target};
 
@@ -19,23 +20,28 @@ use crate::reload::Reloaded;
 use crate::values::is_loopback;
 
 /// The keys of all listeners that `udp` cannot have, each with the reason and the remedy.
-const NOT_FOR_UDP: [(&str, &str, &str); 3] = [
-    (
-        "auth",
-        "packets carry no credentials",
-        "write open = true with allow_from, or let users run `mesh forward`",
-    ),
-    (
-        "tls",
-        "TLS needs TCP",
-        "remove it; a target's own encryption, such as DTLS, passes unchanged",
-    ),
-    (
-        "bytes_per_second",
-        "packets cannot be slowed down",
-        "remove it, and limit the rate in the firewall",
-    ),
-];
+fn not_for_udp() -> [(&'static str, &'static str, Remedy); 3] {
+    [
+        (
+            "auth",
+            "packets carry no credentials",
+            Remedy::from("write ")
+                .entry("open", true)
+                .then(" with allow_from, or let users run ")
+                .command("forward"),
+        ),
+        (
+            "tls",
+            "TLS needs TCP",
+            "remove it; a target's own encryption, such as DTLS, passes unchanged".into(),
+        ),
+        (
+            "bytes_per_second",
+            "packets cannot be slowed down",
+            "remove it, and limit the rate in the firewall".into(),
+        ),
+    ]
+}
 
 /// The destinations of the ports of an ingress.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -134,7 +140,7 @@ pub(super) fn read_tcp(check: &mut Checker<'_>, table: &str) -> Option<IngressPr
 }
 
 pub(super) fn read_udp(check: &mut Checker<'_>, table: &str) -> Option<IngressProtocol> {
-    for (name, why, remedy) in NOT_FOR_UDP {
+    for (name, why, remedy) in not_for_udp() {
         let key = full_key(table, name);
         if check.is_set(&key) {
             check.error(&key, format!("cannot work for kind \"udp\": {why}"), remedy);
@@ -161,14 +167,15 @@ pub(super) fn permit_udp(
     }
     if !listener.open? {
         let what = format!("{listen} can be reached from other hosts, and has no authentication");
-        let remedy =
-            "add open = true to accept every client, and allow_from to name their networks";
+        let remedy = Remedy::from("add ")
+            .entry("open", true)
+            .then(" to accept every client, and allow_from to name their networks");
         return check.reject(&key, what, remedy);
     }
     if !listener.allow_from.as_ref()?.is_restricted() {
         check.warn(
             &full_key(table, "open"),
-            &format!(
+            format!(
                 "every client that reaches {listen} may use it, also with a forged address: \
                  add allow_from unless that is intended"
             ),
@@ -206,15 +213,17 @@ fn read_targets(check: &mut Checker<'_>, table: &str, protocol: IpProtocol) -> O
         let (what, remedy) = match (protocol, &targets.first().target) {
             (IpProtocol::Tcp, _) => (
                 "is a UDP target, and this ingress is of kind \"tcp\"",
-                "write kind = \"udp\", or leave udp: out".to_owned(),
+                Remedy::from("write ")
+                    .entry("kind", "udp")
+                    .then(", or leave udp: out"),
             ),
             (IpProtocol::Udp, Target::Unix(_)) => (
                 "is a Unix socket, which is not reached by UDP",
-                "write udp:host:port or udp:service:name".to_owned(),
+                "write udp:host:port or udp:service:name".into(),
             ),
             (IpProtocol::Udp, _) => (
                 "is a TCP target, and this ingress is of kind \"udp\"",
-                format!("write \"udp:{targets}\""),
+                format!("write \"udp:{targets}\"").into(),
             ),
         };
         return check.reject(&key, what, remedy);

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
 use certs::Inspection;
+use mesh_proto::remedy::Remedy;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
@@ -134,13 +135,15 @@ pub(super) fn load(
         (
             &["cert", "key"][..],
             "cannot be in one table with acme",
-            "remove it, or write a list of two tables",
+            "remove it, or write a list of two tables".into(),
         )
     } else {
         (
             &["contact", "acme_ca", "eab_kid", "eab_key_file"][..],
             "has no effect without acme",
-            "remove it, or write acme = \"letsencrypt\" in place of cert and key",
+            Remedy::from("remove it, or write ")
+                .entry("acme", "letsencrypt")
+                .then(" in place of cert and key"),
         )
     };
     for key in excluded.iter().map(|name| full_key(table, name)) {
@@ -207,10 +210,10 @@ fn load_files(
     let (at_cert, at_key) = (full_key(table, "cert"), full_key(table, "key"));
     let cert_path = section
         .cert?
-        .or_else(|| check.missing(&at_cert, &IngressTlsSection::cert().key.remedy()));
+        .or_else(|| check.missing(&at_cert, IngressTlsSection::cert().key.remedy()));
     let key_path = section
         .key?
-        .or_else(|| check.missing(&at_key, &IngressTlsSection::key().key.remedy()));
+        .or_else(|| check.missing(&at_key, IngressTlsSection::key().key.remedy()));
     let pem = cert_path
         .as_ref()
         .and_then(|path| check.read_pem(&at_cert, path));

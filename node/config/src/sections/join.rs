@@ -5,6 +5,8 @@ use std::path::{Path, PathBuf};
 use certs::{Credentials, Kind, PEM_BYTES_MAX};
 use data_encoding::BASE64;
 
+use mesh_proto::remedy::Remedy;
+
 use super::renewal::CredentialFiles;
 use super::saved::REPAIR;
 use super::tls::{CredentialsProblem, LoadedCredentials, check_time};
@@ -77,7 +79,7 @@ pub(super) fn load(
             return check.reject(
                 KEY,
                 format!("{path:?} has the identity of a user, but a node is a proxy or an agent"),
-                "create one with `mesh certs bundle agent NAME`",
+                Remedy::from("create one with ").command("certs bundle agent NAME"),
             );
         }
     };
@@ -117,18 +119,19 @@ fn read(
         Ok(file) => file,
         Err(JoinFileError { line, what, remedy }) => {
             let line = line.map(|line| format!(":{line}")).unwrap_or_default();
-            let remedy = if is_saved { REPAIR } else { remedy };
+            let remedy = if is_saved { REPAIR.into() } else { remedy };
             return check.reject(KEY, format!("{}{line} {what}", path.display()), remedy);
         }
     };
     let [ca, cert, key] = [&file.ca, &file.cert, &file.key].map(String::as_bytes);
-    let mut remedy =
-        "make a new file with `mesh certs bundle`, or check this host's clock".to_owned();
+    let mut remedy = Remedy::from("make a new file with ")
+        .command("certs bundle")
+        .then(", or check this host's clock");
     let checked = Credentials::from_join_file(path, ca, cert, key).and_then(|credentials| {
         if check.now < credentials.not_before()
             && let Some(command) = renew_command(path, credentials.identity())
         {
-            remedy = format!("check this host's clock, and then run `{command}`");
+            remedy = Remedy::from("check this host's clock, and then run ").then(command);
         }
         check_time(check, &credentials)
     });

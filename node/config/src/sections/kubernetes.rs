@@ -1,6 +1,7 @@
 //! `[kubernetes]`
 
 use mesh_proto::name::NodeName;
+use mesh_proto::remedy::Remedy;
 
 use super::kubernetes_access::{self, AccessRule};
 use crate::api::tap::is_image;
@@ -71,7 +72,7 @@ impl KubernetesSection {
         if let Some(namespace) = namespaces.first().filter(|_| !check.is_set("agent.allow")) {
             check.warn(
                 key,
-                &format!(
+                format!(
                     "the agent offers only Services that agent.allow covers; \
                      list them, as in allow = [\"*.{namespace}.svc.cluster.local:*\"]"
                 ),
@@ -96,7 +97,14 @@ impl KubernetesSection {
         };
         if settings == KubernetesSettings::default() {
             // An error would keep the last removed rule in force.
-            check.warn("kubernetes", "has no effect: write namespace = \"shop\", add [[kubernetes.access]], or remove [kubernetes]");
+            check.warn(
+                "kubernetes",
+                Remedy::from("has no effect: write ")
+                    .entry("namespace", "shop")
+                    .then(", add ")
+                    .list_section("kubernetes.access")
+                    .then(", or remove [kubernetes]"),
+            );
         }
         Some(settings)
     }

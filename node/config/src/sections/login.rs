@@ -52,7 +52,7 @@ pub(super) fn parse_url(check: &mut Checker<'_>, key: &str, text: &str) -> Optio
     if url.scheme_str() == Some("http") && !web::is_loopback_name(host) {
         check.warn(
             key,
-            &format!("cookies and passwords cross the network to {host} in the clear: use https"),
+            format!("cookies and passwords cross the network to {host} in the clear: use https"),
         );
     }
     Some(url)

@@ -10,6 +10,8 @@ use certs::Credentials;
 use mesh_proto::allow::AllowList;
 use mesh_proto::grant::Grant;
 use mesh_proto::name::{Generation, Group, NodeName};
+use mesh_proto::remedy::Remedy;
+use serde_json::json;
 
 use super::common::{CommonConfig, drain_deadline};
 use super::ingress::IngressConfig;
@@ -121,12 +123,12 @@ settings! {
         /// That proxy must have `serve_config`, and then [controls access](follow.md) here. It needs `state_dir`.
         follow: Option<NodeName> = None => name("a name").optional().example(r#""proxy-1""#).live(),
         /// A reload always ends the connections that this proxy would now refuse.
-        end_revoked: bool = true => only_true("a proxy always ends the connections that it would now refuse"),
+        end_revoked: bool = true => only_true("a proxy always ends the connections that it would now refuse".into()),
         /// Proxies always merge their deny lists.
         adopt_denials: bool = false => boolean().no_effect("with either value").live(),
         /// Users always need a grant of `read` or `admin` to see the activity of others.
         read_needs_grant: bool = false => only_true(
-            "users always need a grant to see the activity of others, such as who = [\"user:*\"] with may = [\"read\"]"
+            Remedy::from("users always need a grant to see the activity of others, such as ").entry("who", json!(["user:*"])).then(" with ").entry("may", json!(["read"]))
         )
         .shown(|is_written| is_written.then_some(true))
         .if_absent("`true`"),
@@ -171,12 +173,13 @@ settings! {
 /// A switch for what a proxy now always does. `true` stays valid, because a config needs it after a rollback.
 ///
 /// A follower ignores `false` in a snapshot: an error would keep out all later changes of its source.
-fn only_true(reason: &'static str) -> Setting<bool> {
+fn only_true(reason: Remedy) -> Setting<bool> {
     let checked = boolean().and_then(move |check, key, is_on| {
         if is_on || check.is_from_snapshot(key) {
             return Some(is_on);
         }
-        check.reject(key, format!("cannot be false: {reason}"), "remove the key")
+        let what = Remedy::from("cannot be false: ").then(&reason);
+        check.reject(key, what, "remove the key")
     });
     checked
         .shown(|is_on| *is_on)

@@ -249,7 +249,7 @@ impl QuicSection {
                 let (bytes, limit) = (format_size(bytes), format_size(limit));
                 check.warn(
                     key,
-                    &format!("lets slow readers take {bytes}, more than half of this process's memory limit of {limit}, so the kernel may kill the node: remove the key, or raise the limit"),
+                    format!("lets slow readers take {bytes}, more than half of this process's memory limit of {limit}, so the kernel may kill the node: remove the key, or raise the limit"),
                 );
             }
         }

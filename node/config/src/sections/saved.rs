@@ -169,7 +169,7 @@ pub(super) fn prefer_saved(
         Err(why) => {
             check.warn(
                 key,
-                &format!("{path} cannot be used ({why}): using the configured certificate"),
+                format!("{path} cannot be used ({why}): using the configured certificate"),
             );
             None
         }
@@ -188,7 +188,7 @@ pub(super) fn prefer_saved(
             let name = &saved.identity().name;
             check.warn(
                 key,
-                &format!("the saved certificate of {name} in {path} is not used, because {why}"),
+                format!("the saved certificate of {name} in {path} is not used, because {why}"),
             );
         }
         fitting.ok()

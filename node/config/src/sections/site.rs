@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::HeaderValue;
+use mesh_proto::remedy::Remedy;
 use mesh_proto::site::NameMatch;
 use mesh_proto::{NodeName, Target};
 
@@ -463,10 +464,10 @@ impl SiteSection {
             return self.redirect_to.clone()?.map(SiteDestination::Redirect);
         }
         if let Some(None) = self.agent {
-            check.missing::<()>(&full_key(table, "agent"), &Self::agent().key.remedy());
+            check.missing::<()>(&full_key(table, "agent"), Self::agent().key.remedy());
         }
         if let Some(None) = self.target {
-            check.missing::<()>(&full_key(table, "target"), &Self::target().key.remedy());
+            check.missing::<()>(&full_key(table, "target"), Self::target().key.remedy());
         }
         self.check_scheme(check, table);
         self.check_http_target(check, table);
@@ -483,7 +484,9 @@ impl SiteSection {
             }
             (Some(Some(Templated::Template(_))), _) if standby.is_some() => check.error(
                 &full_key(table, "standby"),
-                "cannot be used with agent = \"{}\", because it would answer for every name",
+                Remedy::from("cannot be used with ")
+                    .entry("agent", "{}")
+                    .then(", because it would answer for every name"),
                 "remove it, or add a [[site]] for the name that needs a standby",
             ),
             _ => {}

@@ -10,8 +10,10 @@ use http::{HeaderName, Uri};
 use mesh_proto::actor::{Actor, GROUP_PREFIX};
 use mesh_proto::name::{InvalidName, NodeName, UserGroup};
 use mesh_proto::principal::Principal;
+use mesh_proto::remedy::Remedy;
 use mesh_proto::site::SiteTable;
 use mesh_proto::target::HostName;
+use serde_json::json;
 
 use super::auth::{AuthMethod, IngressAuth, IngressAuthSection, load_tokens};
 use super::site::Site;
@@ -129,7 +131,9 @@ impl SiteAuthSection {
                 return check.reject(
                     &key,
                     "needs sso",
-                    "add sso = [\"group:…\"], or remove this key",
+                    Remedy::from("add ")
+                        .entry("sso", json!(["group:…"]))
+                        .then(", or remove this key"),
                 );
             }
         }
@@ -180,9 +184,11 @@ impl Site {
     /// Checks that only the proxies can receive the tickets for this site.
     pub(super) fn check_sso_name(&self, check: &mut Checker<'_>, table: &str, sso: &SsoAuth) {
         let remedy = if self.name == "*" {
-            "give the site a host name"
+            "give the site a host name".into()
         } else if self.name.starts_with('*') && !self.is_templated() && !sso.owns_wildcard {
-            "write \"{}\" in agent or target, or add sso_owns_wildcard = true to auth if all these names lead to the proxies"
+            Remedy::from("write \"{}\" in agent or target, or add ")
+                .entry("sso_owns_wildcard", true)
+                .then(" to auth if all these names lead to the proxies")
         } else {
             return;
         };
@@ -204,9 +210,9 @@ pub(super) fn find_login_url(
         .filter_map(|(table, site)| Some((full_key(table, "login_url"), site.login_url.clone()?)));
     let Some(first) = urls.next() else {
         let (table, _) = sites.iter().find(|(_, site)| site.sso().is_some())?;
-        let remedy = format!(
-            "repeat `mesh setup sso` with --web-client-id, or add login_url to the site with the path {PATH}"
-        );
+        let remedy = Remedy::from("repeat ").command("setup sso").then(format!(
+            " with --web-client-id, or add login_url to the site with the path {PATH}"
+        ));
         return check.reject(
             &format!("{table}.auth.sso"),
             "needs a host at which browsers log in",

@@ -5,6 +5,8 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use ipnet::Ipv4Net;
 
+use mesh_proto::remedy::Remedy;
+
 use super::auth::IngressAuth;
 use super::clients::ClientNetworks;
 use super::ingress::IngressConfig;
@@ -103,16 +105,17 @@ pub(super) fn check_site(
     );
     let kept: Vec<SocketAddr> = same.iter().map(|ingress| ingress.spec.listen).collect();
     let addresses: Vec<String> = kept.iter().map(ToString::to_string).collect();
-    let remedy = format!(
-        "in this site, write ingresses = [\"{}\"] to serve it only there, or open = true if it is public, or give it its own auth",
-        addresses.join("\", \"")
-    );
+    let remedy = Remedy::from("in this site, write ")
+        .entry("ingresses", addresses)
+        .then(" to serve it only there, or ")
+        .entry("open", true)
+        .then(" if it is public, or give it its own auth");
     let key = full_key(table, "name");
     if !check.is_from_snapshot(&key) {
         check.error(&key, what, remedy);
     } else if !serving.iter().all(|ingress| ingress.is_from_snapshot) {
-        let remedy = format!(
-            "at the source, {remedy}; if this proxy is stopped, start it without its own ingress until it has that change"
+        let remedy = Remedy::from("at the source, ").then(remedy).then(
+            "; if this proxy is stopped, start it without its own ingress until it has that change",
         );
         check.error(&key, what, remedy);
     } else {
@@ -126,7 +129,7 @@ pub(super) fn check_site(
         };
         check.warn(
             &key,
-            &format!("{what}, so this proxy {effect}: at the source, {remedy}"),
+            Remedy::from(format!("{what}, so this proxy {effect}: at the source, ")).then(remedy),
         );
         site.restrict_to(kept);
     }

@@ -3,9 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use mesh_proto::remedy::Remedy;
 use mesh_proto::site::SiteTable;
+use serde_json::json;
 
-use super::auth::{AUTH_FORMS, IngressAuth};
+use super::auth::{IngressAuth, auth_forms};
 use super::backend::KnownClusters;
 use super::https_ingress;
 use super::ingress::IngressConfig;
@@ -64,7 +66,13 @@ pub(super) fn validate(
         return Arc::default();
     }
     if ingresses.is_some() && serving.is_empty() && !sections.is_empty() {
-        check.warn_of(WarningKind::NoSitesIngress, "site[0]", "no ingress serves the sites: add an [[ingress]] with kind = \"sites\" and without redirect");
+        check.warn_of(
+            WarningKind::NoSitesIngress,
+            "site[0]",
+            Remedy::from("no ingress serves the sites: add an [[ingress]] with ")
+                .entry("kind", "sites")
+                .then(" and without redirect"),
+        );
     }
     let addresses = ingresses.map(|_| Vec::from_iter(serving.iter().map(|it| it.spec.listen)));
     let with_redirects = ingresses.map(|all| {
@@ -170,7 +178,7 @@ fn check_access(
                 };
                 check.warn(
                     &format!("{table}.auth.{key}"),
-                    &format!("{secrets} cross the network to {listen} in the clear: add tls or redirect to that ingress"),
+                    format!("{secrets} cross the network to {listen} in the clear: add tls or redirect to that ingress"),
                 );
             }
         }
@@ -184,7 +192,9 @@ fn check_access(
                 return check.reject(
                     &format!("{table}.auth.{key}"),
                     "needs tls: a client presents its certificate during the TLS handshake",
-                    "add tls = { cert = \"…\", key = \"…\" } to the ingress",
+                    Remedy::from("add ")
+                        .entry("tls", json!({ "cert": "…", "key": "…" }))
+                        .then(" to the ingress"),
                 );
             }
         }
@@ -199,7 +209,9 @@ fn check_inherited_access(
     site: &Site,
     ingresses: &[SitesIngress<'_>],
 ) -> Option<()> {
-    const WRITE_OPEN: &str = "write open = true if any client may use this site";
+    let write_open = Remedy::from("write ")
+        .entry("open", true)
+        .then(" if any client may use this site");
     let is_passthrough = site.scheme == SiteScheme::Passthrough;
     let open_key = full_key(table, "open");
     let denies_open = check.is_set(&open_key);
@@ -207,7 +219,7 @@ fn check_inherited_access(
         let (listen, has_auth) = (spec.listen, spec.auth != IngressAuth::Open);
         if has_auth && is_passthrough {
             let what = "the ingress's auth cannot be checked for \"passthrough\"";
-            return check.reject(&full_key(table, "scheme"), what, WRITE_OPEN);
+            return check.reject(&full_key(table, "scheme"), what, write_open);
         }
         if *is_open && denies_open {
             let what =
@@ -220,11 +232,13 @@ fn check_inherited_access(
                 site.label
             );
             let remedy = if is_passthrough {
-                WRITE_OPEN.to_owned()
+                write_open
             } else {
-                format!(
-                    "add {AUTH_FORMS}, or open = true to accept every client, here or in the ingress"
-                )
+                Remedy::from("add ")
+                    .then(auth_forms())
+                    .then(", or ")
+                    .entry("open", true)
+                    .then(" to accept every client, here or in the ingress")
             };
             return check.reject(&full_key(table, "name"), what, remedy);
         }
@@ -270,7 +284,7 @@ fn warn_if_uncertified(
         };
         check.warn(
             &full_key(table, "name"),
-            &format!(
+            format!(
                 "no certificate covers {name}{others}, so clients reject the TLS handshake: \
                  add one to tls of the ingress; a wildcard covers one label"
             ),
@@ -319,7 +333,7 @@ fn check_shared_names(
             let other = first.destination();
             check.warn(
                 &full_key(table, "path"),
-                &format!(
+                format!(
                     "shares an origin with {other}, so their pages can read each other: \
                      use two host names unless they are one application"
                 ),

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use certs::ssh::SshKey;
 use mesh_proto::name::{Cluster, LABEL_BYTES_MAX, NodeName, USER_GROUPS_MAX, UserGroup};
+use mesh_proto::remedy::Remedy;
 use serde_json::Value;
 
 use super::agent::ServiceSection;
@@ -197,7 +198,10 @@ impl SsoKeys {
             self.validate_people(check);
             self.validate_web_client(check);
         } else if !self.group.is_empty() || self.workload.is_empty() {
-            check.warn("sso", "lets no person log in: set sso.issuer");
+            check.warn(
+                "sso",
+                Remedy::from("lets no person log in: add ").list_section("sso.group"),
+            );
         }
         if !self.is_enabled() {
             return;
@@ -214,7 +218,7 @@ impl SsoKeys {
             if self.web_client_secret_file.is_some() || self.web_issuer.is_some() {
                 check.warn(
                     "sso",
-                    "lets no person log in at sites: set sso.web_client_id",
+                    Remedy::from("lets no person log in: add ").list_section("sso.group"),
                 );
             }
             return;
@@ -250,7 +254,10 @@ impl SsoKeys {
             check.missing::<()>("sso.domain", remedy);
         }
         if self.group.is_empty() {
-            check.warn("sso", "lets no person log in: add [[sso.group]]");
+            check.warn(
+                "sso",
+                Remedy::from("lets no person log in: add ").list_section("sso.group"),
+            );
         }
         let lacks_domain = |rule: &GroupRule| !rule.claims.contains_key("hd");
         if self.issuer.as_deref() == Some(GOOGLE)

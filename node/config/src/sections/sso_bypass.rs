@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 
 use mesh_io::message::list_first;
 use mesh_proto::grant::{Grant, Permission, Policy};
+use mesh_proto::remedy::Remedy;
+use serde_json::json;
 
 use crate::checker::Checker;
 use crate::rights::texts;
@@ -28,7 +30,7 @@ pub(super) fn warn(
     if sites.is_empty() {
         return;
     }
-    let mut warn = |key: &str, text: &str| check.warn_of(WarningKind::SsoBypass, key, text);
+    let mut warn = |key: &str, text: Remedy| check.warn_of(WarningKind::SsoBypass, key, text);
     let scopes = distinct_scopes(grants);
     let policy = Policy::new(
         clusters.own.clone(),
@@ -40,7 +42,11 @@ pub(super) fn warn(
         if comparisons > COMPARISONS_MAX {
             warn(
                 "grant",
-                "there are too many to compare with all sites that have auth.sso: check with `mesh access --agent NAME` that no user may dial their targets",
+                Remedy::from(
+                    "there are too many to compare with all sites that have auth.sso: check with ",
+                )
+                .command("access --agent NAME")
+                .then(" that no user may dial their targets"),
             );
             break;
         }
@@ -60,17 +66,15 @@ pub(super) fn warn(
         let risk = risk(&list_first(&users, NAMES_MAX), labels);
         warn(
             &format!("grant[{position}]"),
-            &format!(
-                "{risk}: visitors need no grant, so limit this one to other agents or services, as in targets = [\"service:ssh\"]"
-            ),
+            Remedy::from(format!("{risk}: visitors need no grant, so limit this one to other agents or services, as in ")).entry("targets", json!(["service:ssh"])),
         );
     }
     if let further @ 1.. = found.count() {
         warn(
             "grant",
-            &format!(
-                "{further} more grants let users bypass auth.sso: `mesh access --agent NAME` lists them"
-            ),
+            Remedy::from(format!("{further} more grants let users bypass auth.sso: "))
+                .command("access --agent NAME")
+                .then(" lists them"),
         );
     }
 }

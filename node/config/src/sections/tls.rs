@@ -1,5 +1,6 @@
 //! `[tls]`: the node's identity.
 
+use std::fmt::Display;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,8 +8,8 @@ use std::time::Duration;
 use certs::{
     Credentials, CredentialsError, FileError, Kind, PEM_BYTES_MAX, PemMistake, format_utc,
 };
-use mesh_io::message::shell_word;
 use mesh_proto::name::NodeName;
+use mesh_proto::remedy::Remedy;
 use rustls::pki_types::UnixTime;
 
 use super::renewal::{self, CredentialFiles};
@@ -62,7 +63,12 @@ pub(super) fn load(check: &mut Checker<'_>) -> Option<LoadedCredentials> {
     if !check.is_set("tls") {
         return check.missing(
             "tls",
-            "write [tls] with ca, cert and key, which `mesh certs issue` makes, or join with the file of `mesh certs bundle`",
+            Remedy::from("write ")
+                .section("tls")
+                .then(" with ca, cert and key, which ")
+                .command("certs issue")
+                .then(" makes, or join with the file of ")
+                .command("certs bundle"),
         );
     }
     let [ca, cert, key] = [TlsSection::ca(), TlsSection::cert(), TlsSection::key()]
@@ -128,35 +134,40 @@ pub fn expired_text(
     credentials: &Credentials,
     files: Option<&CredentialFiles>,
     proxies: &[String],
-) -> (String, String) {
+) -> (String, Remedy) {
     let (kind, name) = (credentials.identity().kind, &credentials.identity().name);
     let time = format_utc(credentials.not_after());
     let date = time.split('T').next().unwrap_or(&time);
-    let create = |verb: &str| {
-        format!("create a new one with `mesh certs {verb}` on the host with the CA key")
+    let create = |command: Remedy| {
+        Remedy::from("create a new one with ")
+            .then(command)
+            .then(" on the host with the CA key")
     };
-    let proxies = match proxies {
-        [] => String::new(),
-        _ => format!(" --proxy {}", shell_word(proxies.join(","))),
+    let bundle = |kind: &dyn Display| {
+        let words = format!("certs bundle {kind}");
+        match proxies {
+            [] => Remedy::default().command_with(&words, &[name]),
+            _ => Remedy::default().command_with(&words, &[name, &"--proxy", &proxies.join(",")]),
+        }
     };
     let (subject, remedy) = if credentials.enrolment().is_some() {
         (
             format!("the enrolment file of {name}"),
-            create(&format!("bundle enrol {name}{proxies}")),
+            create(bundle(&"enrol")),
         )
     } else {
         let remedy = if credentials.terms().enrolled_by.is_some() {
             "start the agent with a valid enrolment file, which gives it a new name".into()
         } else if let Some(CredentialFiles::Separate { .. }) = files {
-            create(&format!("issue {kind} {name}"))
+            create(Remedy::default().command_with("certs issue", &[&kind, name]))
         } else {
-            create(&format!("bundle {kind} {name}{proxies}"))
+            create(bundle(&kind))
         };
         (format!("the certificate of {kind} {name}"), remedy)
     };
     (
         format!("{subject} expired on {date}"),
-        format!("{remedy}, or check this host's clock"),
+        remedy.then(", or check this host's clock"),
     )
 }
 
@@ -177,7 +188,7 @@ impl LoadedCredentials {
             if self.credentials.is_renewable()
                 && let Some(command) = renew_command(self.files.cert(), self.credentials.identity())
             {
-                remedy = format!("check this host's clock, and then run `{command}`");
+                remedy = Remedy::from("check this host's clock, and then run ").then(command);
             }
             // The file of a pending enrolment is the configured one.
             let file = match &self.files {
@@ -206,18 +217,27 @@ impl LoadedCredentials {
                 format!(
                     "{file} is the certificate of {kind} \"{name}\", and this node's role is {role}"
                 ),
-                format!("issue one with `mesh certs issue {role} NAME`, or correct the role"),
+                Remedy::from("issue one with ")
+                    .command_with("certs issue", &[&role, &"NAME"])
+                    .then(", or correct the role"),
             );
         }
         let remedy = if self.credentials.enrolment().is_some() {
-            "new machines then need a new file (`mesh certs bundle enrol`)"
+            Remedy::from("new machines then need a new file (")
+                .command("certs bundle enrol")
+                .then(")")
         } else if check.now > self.credentials.not_after() {
             "the agent connects when the signer has renewed it; if that fails, issue a new one"
+                .into()
         } else {
-            "issue a new one (`mesh certs issue`)"
+            Remedy::from("issue a new one (")
+                .command("certs issue")
+                .then(")")
         };
         check.warn_if_overdue(self.cert_key, Lifetime::of(&self.credentials), remedy);
-        let remedy = "create a new authority (`mesh certs init`), and issue all certificates again";
+        let remedy = Remedy::from("create a new authority (")
+            .command("certs init")
+            .then("), and issue all certificates again");
         check.warn_if_expiring(self.ca_key, self.credentials.authority_not_after(), remedy);
         Some(Arc::new(self.credentials))
     }
@@ -232,30 +252,30 @@ fn pem_file() -> Setting<PathBuf> {
 pub(super) struct CredentialsProblem {
     pub(super) key: &'static str,
     pub(super) what: String,
-    pub(super) remedy: String,
+    pub(super) remedy: Remedy,
 }
 
 impl CredentialsProblem {
     pub(super) fn of(error: &CredentialsError, ca: &Path, key: &Path) -> Self {
-        const ISSUE: &str = "issue one with `mesh certs issue`";
+        let issue = Remedy::from("issue one with ").command("certs issue");
         let key_of = |path: &Path| match path {
             path if path == ca => "tls.ca",
             path if path == key => "tls.key",
             _ => "tls.cert",
         };
-        let at = |path: &Path, what: String, remedy: &str| Self {
+        let at = |path: &Path, what: String, remedy: Remedy| Self {
             key: key_of(path),
             what: format!("{} {what}", path.display()),
-            remedy: remedy.to_owned(),
+            remedy,
         };
         match error {
             CredentialsError::File(error) => match error {
-                FileError::Missing { path } => at(path, "does not exist".into(), "check the path"),
-                FileError::Exists { path } => at(path, "already exists".into(), "check the path"),
+                FileError::Missing { path } => at(path, "does not exist".into(), "check the path".into()),
+                FileError::Exists { path } => at(path, "already exists".into(), "check the path".into()),
                 FileError::TooLarge { path } => at(
                     path,
                     format!("is over the limit of {PEM_BYTES_MAX} bytes"),
-                    "check the path",
+                    "check the path".into(),
                 ),
                 FileError::Io {
                     path,
@@ -264,7 +284,7 @@ impl CredentialsProblem {
                 } => at(
                     path,
                     format!("cannot be {doing}: {source}"),
-                    "check the path and its permissions",
+                    "check the path and its permissions".into(),
                 ),
             },
             CredentialsError::NotPem {
@@ -280,28 +300,28 @@ impl CredentialsProblem {
                     Some(PemMistake::FoundCertificate) => (", but a certificate", SWAPPED),
                     None => (why.as_str(), "check which files [tls] names"),
                 };
-                at(path, format!("holds no {expected}{why}"), remedy)
+                at(path, format!("holds no {expected}{why}"), remedy.into())
             }
             CredentialsError::Identity { path, source } => {
-                at(path, format!("has no valid identity: {source}"), ISSUE)
+                at(path, format!("has no valid identity: {source}"), issue)
             }
             CredentialsError::BadCertificate { path, why } => {
-                at(path, format!("cannot be used: {why}"), ISSUE)
+                at(path, format!("cannot be used: {why}"), issue)
             }
             CredentialsError::BadKey { path, why } => at(
                 path,
                 format!("cannot be used: {why}"),
-                "issue a new key and certificate with `mesh certs issue`",
+                Remedy::from("issue a new key and certificate with ").command("certs issue"),
             ),
             CredentialsError::BadAuthority { path, why } => at(
                 path,
                 format!("is not a cluster's authority: {why}"),
-                "copy ca.pem from where `mesh certs init` wrote it",
+                Remedy::from("copy ca.pem from where ").command("certs init").then(" wrote it"),
             ),
             CredentialsError::KeyMismatch { key, cert } => at(
                 key,
                 format!("does not match the certificate in {}", cert.display()),
-                "name the two files that one `mesh certs issue` wrote",
+                Remedy::from("name the two files that one ").command("certs issue").then(" wrote"),
             ),
             CredentialsError::OtherCluster {
                 ca,
@@ -315,7 +335,7 @@ impl CredentialsProblem {
                     identity.cluster,
                     ca.display()
                 ),
-                "use both files of one cluster",
+                "use both files of one cluster".into(),
             ),
             CredentialsError::WrongAuthority { cert, ca, cluster } => at(
                 cert,
@@ -323,7 +343,7 @@ impl CredentialsProblem {
                     "was not issued by the authority in {}, though it names {cluster} too",
                     ca.display()
                 ),
-                "copy the right ca.pem, or issue the certificate again if the authority was recreated",
+                "copy the right ca.pem, or issue the certificate again if the authority was recreated".into(),
             ),
             CredentialsError::Expired {
                 path,
@@ -332,12 +352,12 @@ impl CredentialsProblem {
             } => at(
                 path,
                 format!("expired at {until}"),
-                "issue a new one with `mesh certs`, or check this host's clock",
+                Remedy::from("issue a new one with ").command("certs").then(", or check this host's clock"),
             ),
             CredentialsError::NotYetValid { path, from, now } => at(
                 path,
                 format!("is valid from {from}, and this host's clock shows {now}"),
-                "check the clock",
+                "check the clock".into(),
             ),
             CredentialsError::NoClock => Self {
                 key: "tls.cert",

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use certs::{Credentials, CredentialsError, ForeignAuthority, ForeignAuthorityError};
 use mesh_proto::allow::AllowList;
 use mesh_proto::name::Cluster;
+use mesh_proto::remedy::Remedy;
 
 use crate::checker::Checker;
 use crate::declare::settings;
@@ -155,6 +156,8 @@ fn load_authority(
         }
         Err(ForeignAuthorityError::File(error)) => error.to_string(),
     };
-    let remedy = "copy the ca.pem of that cluster, from where its `mesh certs init` wrote it";
+    let remedy = Remedy::from("copy the ca.pem of that cluster, from where its ")
+        .command("certs init")
+        .then(" wrote it");
     check.reject(key, what, remedy)
 }

@@ -92,7 +92,7 @@ fn check_directory(check: &mut Checker<'_>, key: &str, path: PathBuf) -> Option<
         }
         Err(error) => check.warn(
             key,
-            &format!(
+            format!(
                 "{}: {error}; sessions lack this volume until it exists",
                 path.display()
             ),

@@ -426,7 +426,7 @@ fn sources(path: Setting<PathBuf>) -> Setting<Vec<PathBuf>> {
         if let Err(error) = input::metadata(&path) {
             check.warn(
                 key,
-                &format!("{}: {error}; sessions fail until it exists", path.display()),
+                format!("{}: {error}; sessions fail until it exists", path.display()),
             );
         }
         Some(path)

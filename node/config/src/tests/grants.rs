@@ -15,7 +15,8 @@ const SITES: &str = "[[site]]\nname = 'shop.test'\nagent = 'a1'\ntarget = 'servi
 fn suggested(text: &str) -> Vec<String> {
     let warnings = Files::new().load("proxy", text, &[]).unwrap().warnings;
     let grants = warnings.iter().filter_map(|warning| {
-        let (_, grant) = warning.text.split_once("proxy: [[grant]] ")?;
+        let text = warning.to_string();
+        let (_, grant) = text.split_once("proxy: [[grant]] ")?;
         Some(grant.to_owned())
     });
     grants.collect()

@@ -26,7 +26,9 @@ fn the_authority_of_the_mesh_as_client_ca_causes_a_warning() {
         ] {
             let text = tables + &grant;
             let warnings = files.load("proxy", &text, &[]).unwrap().warnings;
-            let has_warning = warnings.iter().any(|it| it.text.contains("users = true"));
+            let has_warning = warnings
+                .iter()
+                .any(|it| it.text.to_string().contains("users = true"));
             assert_eq!(has_warning, warns, "{text}");
         }
     }

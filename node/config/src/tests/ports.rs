@@ -189,7 +189,9 @@ fn an_open_udp_port_without_allow_from_causes_a_warning() {
     ] {
         let text = port("udp", listen, "udp:db:1", keys);
         let warnings = files.load("proxy", &text, &[]).unwrap().warnings;
-        let has_warning = warnings.iter().any(|it| it.text.contains("add allow_from"));
+        let has_warning = warnings
+            .iter()
+            .any(|it| it.text.to_string().contains("add allow_from"));
         assert_eq!(has_warning, warns, "{warnings:?}");
     }
 }

@@ -113,7 +113,7 @@ fn misused_sets_are_errors() {
             panic!("{text}: {errors}")
         };
         assert!(
-            error.key == key && error.remedy.contains(remedy),
+            error.key == key && error.remedy.to_string().contains(remedy),
             "{text}: {error}"
         );
     }

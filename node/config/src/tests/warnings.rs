@@ -28,7 +28,8 @@ fn uncertified(files: &Files, ingresses: &[&str], sites: &str) -> Vec<String> {
     }
     let warnings = files.load("proxy", &(text + sites), &[]).unwrap().warnings;
     let subjects = warnings.iter().filter_map(|warning| {
-        let (_, rest) = warning.text.split_once("].name: no certificate covers ")?;
+        let text = warning.to_string();
+        let (_, rest) = text.split_once("].name: no certificate covers ")?;
         Some(rest.split_once(',')?.0.to_owned())
     });
     subjects.collect()
@@ -85,10 +86,11 @@ fn a_rule_for_the_unspecified_address_causes_a_warning() {
             let text = format!("{keys}{role}.allow = ['{rule}']");
             let warnings = files.load(role, &text, &[]).unwrap().warnings;
             let found = warnings.iter().find_map(|warning| {
-                let (_, rest) = warning.text.split_once("no other address: write \"")?;
-                Some(rest.split_once('"')?.0)
+                let text = warning.to_string();
+                let (_, rest) = text.split_once("no other address: write \"")?;
+                Some(rest.split_once('"')?.0.to_owned())
             });
-            assert_eq!(found, remedy, "{rule}");
+            assert_eq!(found.as_deref(), remedy, "{rule}");
         }
     }
 }

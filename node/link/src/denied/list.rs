@@ -353,20 +353,20 @@ impl Denials {
             problems.push(Problem::new(
                 ProblemKind::DenialsUnsaved,
                 format!("the saved deny list is lost, and no other node has sent its own yet: {why}"),
-                "start another proxy or the signer; to do without the list, move that file away with `mv` and restart this node".into(),
+                "start another proxy or the signer; to do without the list, move that file away with `mv` and restart this node",
             ));
         } else if let Some(why) = state.obstacle() {
             problems.push(Problem::new(
                 ProblemKind::DenialsUnsaved,
                 format!("the deny list is only in memory, so a restart would lose it until another node sends it: {why}"),
-                "repair the disk, or give the node a writable state_dir".into(),
+                "repair the disk, or give the node a writable state_dir",
             ));
         }
         if state.list.is_full() {
             problems.push(Problem::new(
                 ProblemKind::DenyListsDiffer,
                 "the deny list is full, so new denials do not spread".into(),
-                "lift entries with `mesh certs deny --remove`; until then, write new ones into tls.deny at each proxy".into(),
+                "lift entries with `mesh certs deny --remove`; until then, write new ones into tls.deny at each proxy",
             ));
         }
         if matches!(self.role, DenialRole::Proxy(_))
@@ -375,7 +375,7 @@ impl Denials {
             problems.push(Problem::new(
                 ProblemKind::DenyListsDiffer,
                 format!("these entries apply only at this proxy, because they are lifted or need a signature: {lines}"),
-                "spread each with `mesh certs deny ENTRY` on a host with the CA key, or delete it from tls.deny and lift it with --remove".into(),
+                "spread each with `mesh certs deny ENTRY` on a host with the CA key, or delete it from tls.deny and lift it with --remove",
             ));
         }
         problems

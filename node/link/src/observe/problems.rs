@@ -138,7 +138,7 @@ impl Rejection {
                  and the node may not start again",
             )
         };
-        Problem::new(self.kind, what, remedy.into())
+        Problem::new(self.kind, what, remedy)
     }
 }
 
@@ -217,7 +217,7 @@ impl LastReload {
             Problem::new(
                 ProblemKind::RestartPending,
                 format!("changes of the config are not in force before a restart: {keys}"),
-                "restart the node, or undo these changes".into(),
+                "restart the node, or undo these changes",
             )
         });
         let delayed = reload_delayed(&self.unsettled.now());
@@ -227,7 +227,7 @@ impl LastReload {
             Problem::new(
                 ProblemKind::Config,
                 format!("a listener is closed, and the next start would fail: {errors}"),
-                "free the address, or change the key".into(),
+                "free the address, or change the key",
             )
         });
         [overdue_files(), rejected, closed, delayed, restart]
@@ -242,8 +242,12 @@ fn overdue_files() -> Option<Problem> {
     let files: Vec<_> = files.iter().map(|file| file.display()).collect();
     Some(Problem::new(
         ProblemKind::FileOverdue,
-        format!("these files have not responded for {:?}, or keep responding slowly: {}", disk::OVERDUE, listed(&files)?),
-        "repair their disk or mount: until then, the node may neither save them nor apply their changes".into(),
+        format!(
+            "these files have not responded for {:?}, or keep responding slowly: {}",
+            disk::OVERDUE,
+            listed(&files)?
+        ),
+        "repair their disk or mount: until then, the node may neither save them nor apply their changes",
     ))
 }
 
@@ -255,7 +259,7 @@ pub fn reload_delayed(files: &[String]) -> Option<Problem> {
             "changes may not be in force, because these files are still being written: {}",
             listed(files)?
         ),
-        "let the writer finish, or end it (`fuser -v FILE` names it); if there is none, run `touch FILE`".into(),
+        "let the writer finish, or end it (`fuser -v FILE` names it); if there is none, run `touch FILE`",
     ))
 }
 
@@ -266,7 +270,7 @@ pub fn failing_checks(services: &[String], remedy: &str) -> Option<Problem> {
         1 => format!("a service fails its health check: {names}"),
         count => format!("{count} services fail their health checks: {names}"),
     };
-    Some(Problem::new(ProblemKind::HealthChecks, what, remedy.into()))
+    Some(Problem::new(ProblemKind::HealthChecks, what, remedy))
 }
 
 /// Lists the items that a problem names; `None` if there are none.
@@ -310,7 +314,7 @@ pub fn expiring_certificates(lifetimes: &BTreeMap<String, Lifetime>, now: i64) -
         Some(Problem::new(
             ProblemKind::Certificates,
             format!("{subject} {expires}"),
-            remedy.into(),
+            remedy,
         ))
     };
     lifetimes.iter().filter_map(problem).collect()
@@ -339,7 +343,7 @@ pub fn dropped_log_lines() -> Option<Problem> {
         Problem::new(
             ProblemKind::LogDropped,
             "lines of the log were dropped in the last five minutes".into(),
-            "check the free space and the permissions of log.file, or the program that reads standard error".into(),
+            "check the free space and the permissions of log.file, or the program that reads standard error",
         )
     })
 }
@@ -365,7 +369,7 @@ pub async fn watch(
                 .set(gauge_value(count.count()));
         }
         for problem in due(&problems, &mut throttles, Instant::now()) {
-            tracing::warn!(target: LOG_TARGET, remedy = problem.remedy, "{}", problem.what);
+            tracing::warn!(target: LOG_TARGET, remedy = problem.remedy.to_string(), "{}", problem.what);
         }
         let interval = if has_listener() {
             INTERVAL

@@ -146,11 +146,7 @@ impl Quotas {
         if self.places == 0 && !self.waiting.is_empty() {
             let what = "new names get no certificate on demand, because the proxy cannot count them in its state directory";
             let remedy = "make proxy.state_dir readable and writable; the log has the error";
-            return vec![Problem::new(
-                ProblemKind::AcmeLimit,
-                what.into(),
-                remedy.into(),
-            )];
+            return vec![Problem::new(ProblemKind::AcmeLimit, what.into(), remedy)];
         }
         let mut problems = Vec::new();
         for name in wildcards.map(domain).collect::<BTreeSet<_>>() {

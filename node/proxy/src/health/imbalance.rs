@@ -225,7 +225,7 @@ fn describe(shares: &Shares, ranked: &Shares) -> Option<Problem> {
             ),
             "check that agents can reach the proxies with too few (quic.advertise, quic.connections_max), \
              and that those do not restart often; through a load balancer, a large fleet moves slowly; \
-             if the shares are intended, set proxy.agent_rebalance = false".into(),
+             if the shares are intended, set proxy.agent_rebalance = false",
         )
     })
 }

@@ -110,12 +110,15 @@ impl Comparison {
             format!(
                 "access at this proxy has differed for over a minute from that at {}: {}",
                 listed(&names)?,
-                describe(results.iter().flat_map(|compared| compared.access.lasting()))?
+                describe(
+                    results
+                        .iter()
+                        .flat_map(|compared| compared.access.lasting())
+                )?
             ),
             "give all proxies the same files, because removed access still works at a proxy with the old ones; \
              `mesh status` at each proxy shows whether it has rejected them; \
-             if the difference is meant, set proxy.compare_access = false"
-                .into(),
+             if the difference is meant, set proxy.compare_access = false",
         ))
     }
 

@@ -102,6 +102,6 @@ pub(crate) fn problem(links: &PeerLinks) -> Option<Problem> {
     Some(Problem::new(
         ProblemKind::DenyListsDiffer,
         format!("the deny list of this proxy has differed for over a minute from that of {peers}"),
-        remedy.into(),
+        remedy,
     ))
 }

@@ -211,7 +211,7 @@ impl ProxyReporter {
                 "site",
                 StepState::Warning,
                 mistake.what,
-                Some(mistake.remedy),
+                Some(mistake.remedy.into()),
             );
         }
     }
@@ -241,7 +241,7 @@ impl ProxyReporter {
                 "query another proxy",
             ),
         };
-        steps.add("proxy", state, found, Some(remedy.to_owned()));
+        steps.add("proxy", state, found, Some(remedy.into()));
     }
 
     /// Selects an agent that offers a service, among those that are connected here. Also returns its protocol there.
@@ -300,7 +300,7 @@ impl ProxyReporter {
                     "name",
                     StepState::Blocked,
                     format!("{agent} is neither an agent of {own} nor of a cluster that is trusted here"),
-                    Some(format!("write AGENT, AGENT.CLUSTER or CLUSTER; another cluster than {own} needs a [[trust]] in the config of every proxy")),
+                    Some(format!("write AGENT, AGENT.CLUSTER or CLUSTER; another cluster than {own} needs a [[trust]] in the config of every proxy").into()),
                 );
                 return None;
             }

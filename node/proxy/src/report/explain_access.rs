@@ -6,7 +6,8 @@ use std::time::Duration;
 use mesh_config::AliasRule;
 use mesh_config::api::admin_api::{AccessDecision, AccessRequest, StepState};
 use mesh_proto::actor::Actor;
-use mesh_proto::diagnosis::Remedy;
+use mesh_proto::remedy::Remedy;
+
 use mesh_proto::grant::GrantReview;
 use mesh_proto::name::AgentRef;
 use mesh_proto::principal::Principal;
@@ -91,12 +92,13 @@ impl ProxyReporter {
                 steps.add_diagnosis("grant", StepState::Blocked, &refusal.diagnosis);
                 // The suggested grant would cover only the placeholder target of the test dial.
                 if !names_target
-                    && refusal.diagnosis.remedy().is_some_and(Remedy::has_section)
+                    && refusal.diagnosis.remedy().is_some_and(Remedy::has_tables)
                     && let Some(step) = steps.list.last_mut()
                 {
-                    step.remedy = Some(format!(
-                        "a [[grant]] may cover only some targets: name one, as in `mesh explain {agent} 127.0.0.1:22`"
-                    ));
+                    step.remedy = Some(
+                        Remedy::from("a [[grant]] may cover only some targets: name one, as in ")
+                            .command_with("explain", &[&agent, &"127.0.0.1:22"]),
+                    );
                 }
                 self.explain_missing_groups(steps, request);
                 return false;
@@ -159,9 +161,9 @@ impl ProxyReporter {
             if is_allowed {
                 steps.ok("alias", found);
             } else {
-                let remedy = format!(
-                    "if that is not intended, narrow the grant that `mesh explain {agent}/{other}` names for this principal"
-                );
+                let remedy = Remedy::from("if that is not intended, narrow the grant that ")
+                    .command_with("explain", &[&format!("{agent}/{other}")])
+                    .then(" names for this principal");
                 steps.add("alias", StepState::Warning, found, Some(remedy));
             }
         }
@@ -176,7 +178,7 @@ impl ProxyReporter {
         {
             let found = format!("grants name groups, and {user} was checked without any");
             let remedy = format!("if the certificate has some, check with --as {user},group:NAME");
-            steps.add("also", StepState::Warning, found, Some(remedy));
+            steps.add("also", StepState::Warning, found, Some(remedy.into()));
         }
     }
 

@@ -12,6 +12,7 @@ use mesh_config::{
 use mesh_proto::actor::Actor;
 use mesh_proto::name::NodeName;
 use mesh_proto::principal::Principal;
+use mesh_proto::remedy::Remedy;
 
 use super::ProxyReporter;
 use super::steps::Steps;
@@ -226,10 +227,9 @@ impl ProxyReporter {
         if choice.is_standby(agent, self.router.cluster()) {
             let all = self.list_for(choice, &candidates.standby);
             let found = format!("the standby is in use: {agent}, chosen from {all}");
-            let remedy = format!(
-                "`mesh explain '{}' {target}` shows what the main agents lack",
-                choice.agents
-            );
+            let remedy = Remedy::default()
+                .command_with("explain", &[&choice.agents, &target])
+                .then(" shows what the main agents lack");
             steps.add("agent", StepState::Warning, found, Some(remedy));
         } else {
             if !candidates.allowed.is_empty() {
@@ -249,7 +249,9 @@ impl ProxyReporter {
         }
         if let Some(denied) = &candidates.denied {
             let found = format!("agents without a grant get no traffic, such as {denied}");
-            let remedy = format!("`mesh explain {denied} {target}` shows the missing grant");
+            let remedy = Remedy::default()
+                .command_with("explain", &[&denied, &target])
+                .then(" shows the missing grant");
             steps.add("agent", StepState::Warning, found, Some(remedy));
         }
         let mut by_condition: BTreeMap<_, Vec<_>> = BTreeMap::new();

@@ -58,8 +58,7 @@ impl ProxyReporter {
             ProblemKind::FutureCertificate,
             future_warning(&self.settings.config().common.credentials, now)?,
             "correct the clocks of this host and the signer; then run `mesh setup renew` if the CA key is on this host, \
-             or give the proxy a new certificate, or wait for its next renewal"
-                .into(),
+             or give the proxy a new certificate, or wait for its next renewal",
         ))
     }
 
@@ -166,8 +165,11 @@ impl ProxyReporter {
         agents.dedup();
         Some(Problem::new(
             ProblemKind::FailedOver,
-            format!("agents have failed over from another zone: {}", listed(&agents)?),
-            "check the proxies near them, which `mesh status` on an agent names; the agents return by themselves, unless rebalancing is off".into(),
+            format!(
+                "agents have failed over from another zone: {}",
+                listed(&agents)?
+            ),
+            "check the proxies near them, which `mesh status` on an agent names; the agents return by themselves, unless rebalancing is off",
         ))
     }
 
@@ -201,15 +203,14 @@ impl ProxyReporter {
                  if that start has ended, this proxy replaces it within a minute"
             } else {
                 "give each proxy its own name, certificate and proxy.state_dir, and restart"
-            }
-            .into(),
+            },
         ))
     }
 
     fn peer_problems(&self, members: &[KnownMember]) -> Vec<Problem> {
         let mut problems = Vec::new();
         let mut problem = |what: String, remedy: &str| {
-            problems.push(Problem::new(ProblemKind::Peers, what, remedy.into()));
+            problems.push(Problem::new(ProblemKind::Peers, what, remedy));
         };
         if self.links.all().is_empty() && !self.settings.config().peers.is_empty() {
             let failure = self.links.failures().into_iter().next();
@@ -260,7 +261,7 @@ impl ProxyReporter {
             (count > 1).then(|| Problem::new(
                 ProblemKind::AgentsCloned,
                 format!("{count} live processes have the identity of the agent {agent}, at {addresses}"),
-                "two machines share one identity, or a former process still runs: issue each its own certificate, or stop one".into(),
+                "two machines share one identity, or a former process still runs: issue each its own certificate, or stop one",
             ))
         };
         let agents = self.directory.clones.agents();
@@ -278,7 +279,7 @@ fn missing_agents_problem(missing: &[NodeName]) -> Option<Problem> {
         ProblemKind::AgentsMissing,
         what,
         "check that they run, and read their logs; `mesh agents` shows when and why they were lost; \
-         remove the names of former agents from proxy.expected_agents_file".into(),
+         remove the names of former agents from proxy.expected_agents_file",
     ))
 }
 
@@ -306,7 +307,7 @@ fn agent_certificates_problem(
         what,
         "check the signer, if the cluster has one, or issue them again and replace the files of the agents, \
          which then use the new ones at once; an agent that cannot save its renewed certificate reports the one in \
-         its files: move them to a directory that it can write to; `mesh agents` lists when each expires".into(),
+         its files: move them to a directory that it can write to; `mesh agents` lists when each expires",
     ))
 }
 
@@ -327,7 +328,7 @@ fn generation_problems(proxies: &[Rollout<'_>]) -> Vec<Problem> {
                 "agents leave proxies of the group {group} whose generation is below its highest, {}: {left}",
                 highest.0
             ),
-            "finish the rollout: set the same proxy.generation on all proxies of the group, and restart those that differ".into(),
+            "finish the rollout: set the same proxy.generation on all proxies of the group, and restart those that differ",
         ))
     };
     highest.into_iter().filter_map(group_problem).collect()

@@ -4,11 +4,9 @@ use std::time::Duration;
 
 use mesh_config::api::admin_api::{Step, StepFacts, StepState};
 use mesh_proto::diagnosis::Diagnosis;
+use mesh_proto::remedy::Remedy;
 
 use crate::router::{JournalEntry, NextHop};
-
-/// The remedy for a failed hop without a known cause.
-const SILENT: &str = "check the host at its other end and the log there: the process may hang, or the network between may be down";
 
 /// The steps of an explanation.
 #[derive(Debug, Default)]
@@ -27,7 +25,7 @@ impl Steps {
         step: &str,
         state: StepState,
         found: impl Into<String>,
-        remedy: Option<String>,
+        remedy: Option<Remedy>,
     ) {
         self.list.push(Step {
             step: step.to_owned(),
@@ -46,7 +44,7 @@ impl Steps {
                 presented_pin: None,
             });
         }
-        let remedy = diagnosis.remedy().map(ToString::to_string);
+        let remedy = diagnosis.remedy().cloned();
         self.add(step, state, diagnosis.cause.as_str(), remedy);
     }
 
@@ -58,8 +56,8 @@ impl Steps {
             presented_pin: Some(pin.to_owned()),
         });
         let found = "the target presents this key; if it is the right one, pin it in the [[site]]";
-        let line = format!("target_pins = [\"{pin}\"]");
-        self.add("tls", StepState::Warning, found, Some(line));
+        let entry = Remedy::default().entry("target_pins", vec![pin]);
+        self.add("tls", StepState::Warning, found, Some(entry));
     }
 
     /// Turns the failures so far into warnings, because another agent is tried.
@@ -124,9 +122,6 @@ pub(super) fn explain_hops(steps: &mut Steps, tried: &[JournalEntry]) -> Progres
                             progress = Progress::Failed;
                         }
                         steps.add_diagnosis(step, StepState::Warning, diagnosis);
-                        if let Some(step) = steps.list.last_mut() {
-                            step.remedy.get_or_insert_with(|| SILENT.to_owned());
-                        }
                         last_failure = Some(steps.list.len() - 1);
                     }
                 }

@@ -409,10 +409,7 @@ impl<'a, 'e> Search<'a, 'e> {
         for (_, refusal) in &refusals {
             if refusal.reason != Reason::NoAgent && !seen.contains(&&refusal.diagnosis) {
                 seen.push(&refusal.diagnosis);
-                diagnosis.add_clause(&format!(
-                    "before, {}: {}",
-                    refusal.reason, refusal.diagnosis
-                ));
+                diagnosis.add_clause(format!("before, {}: {}", refusal.reason, refusal.diagnosis));
             }
         }
         let refusal = Refusal {

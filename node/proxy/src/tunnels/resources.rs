@@ -357,7 +357,7 @@ impl Resources {
                     store.url,
                     humantime::format_duration(since)
                 ),
-                "tunnels stay as they are meanwhile; check that the store runs and can be reached from here".into(),
+                "tunnels stay as they are meanwhile; check that the store runs and can be reached from here",
             ));
         }
         let faulty = tunnels.iter().filter_map(|tunnel| {

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use mesh_config::{AgentSelector, GatewayProtocol};
 use mesh_io::net::Network;
 use mesh_link::gateway::{Gateway, GatewayError, TargetStream};
-use mesh_proto::diagnosis::received;
 use mesh_proto::name::{AgentRef, Cluster, InvalidName};
 use mesh_proto::refusal::Reason;
 use mesh_proto::target::Target;
@@ -152,8 +151,7 @@ impl Gateway for SocksPort {
             } else {
                 Reason::Lost
             },
-            diagnosis: received::diagnosis(&error.to_string())
-                .context(&format!("cannot reach {target} through agent {agent}")),
+            diagnosis: format!("cannot reach {target} through agent {agent}: {error}").into(),
             trace: None,
         })
     }

@@ -235,7 +235,12 @@ fn additions_to_an_agent_survive_each_other_and_a_repeated_setup() -> Result {
     }
     let trial = format!("{agent} unix:/run/c,127.0.0.1:80 --replace --dry-run");
     let output = expect(dir, &trial, 0, "is one path")?;
-    ensure!(output.contains("warning: a1.toml:"), "{output}");
+    ensure!(
+        output
+            .lines()
+            .any(|line| line.starts_with("warning: ") && line.contains("a1.toml:")),
+        "{output}"
+    );
     Ok(())
 }
 

@@ -235,7 +235,7 @@ impl<'w> Hosts<'w> {
         let is_found = found.any(|it| {
             texts
                 .iter()
-                .all(|text| it.what.contains(text) || it.remedy.contains(text))
+                .all(|text| it.what.contains(text) || it.remedy.to_string().contains(text))
         });
         ensure!(is_found, "no {texts:?} in {problems:#?}");
         Ok(())

@@ -7,6 +7,7 @@ use certs::Credentials;
 use clap::Args;
 use mesh_config::input::{Unreadable, read_text_or_pipe};
 use mesh_config::secret::{TOKENS_FILE_BYTES_MAX, TokenFault, presented};
+use mesh_proto::remedy::Remedy;
 use mesh_user::UserConfig;
 
 use super::{AdminClient, CONNECT_DEADLINE, address, this_host};
@@ -235,20 +236,20 @@ impl AdminArgs {
 
 /// Returns the possible tokens of a file; `source` is the flag or variable that names it.
 pub(super) fn read_tokens(source: &str, path: &Path) -> Result<Vec<String>, CliError> {
-    let invalid = |what: &str, remedy: &str| {
+    let invalid = |what: &str, remedy: Remedy| {
         CliError::Usage(format!("{source} {}: {what}; {remedy}", path.display()))
     };
     let bytes_max = u64::try_from(TOKENS_FILE_BYTES_MAX).unwrap_or(u64::MAX);
     let text = read_text_or_pipe(path, bytes_max).map_err(|Unreadable { what, remedy }| {
         invalid(
             &what,
-            remedy.unwrap_or("check the path and its permissions"),
+            remedy.unwrap_or_else(|| "check the path and its permissions".into()),
         )
     })?;
     match presented(&text) {
         Ok(tokens) => Ok(tokens.into_iter().map(str::to_owned).collect()),
         Err(TokenFault { line, what, remedy }) => {
-            Err(invalid(&format!("line {line}: {what}"), &remedy))
+            Err(invalid(&format!("line {line}: {what}"), remedy))
         }
     }
 }

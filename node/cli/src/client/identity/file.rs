@@ -12,9 +12,14 @@ use mesh_user::LoginEnd;
 
 use super::logins::Login;
 use crate::terminal::error::CliError;
+use crate::terminal::program::PROGRAM;
 
 /// The remedy for a file that no longer works.
-pub(crate) const NEW_FILE: &str = "request a new file from the cluster's operator (`mesh certs bundle user NAME`), and run `mesh login FILE`";
+pub(crate) fn new_file_remedy() -> String {
+    format!(
+        "request a new file from the cluster's operator (`{PROGRAM} certs bundle user NAME`), and run `{PROGRAM} login FILE`"
+    )
+}
 
 /// The file that `--identity` names.
 #[derive(Debug, Clone)]
@@ -80,7 +85,7 @@ impl IdentityFile {
     /// The end of a line of [`LoginEnd`]. It is empty unless `mesh login` alone would repeat another login.
     pub(super) fn selection(&self) -> String {
         match Login::at(&self.path).filter(|login| !login.is_current()) {
-            Some(Login { cluster, .. }) => format!(", after `mesh login --use {cluster}`"),
+            Some(Login { cluster, .. }) => format!(", after `{PROGRAM} login --use {cluster}`"),
             None => String::new(),
         }
     }
@@ -188,9 +193,10 @@ pub(crate) fn check_time(path: &Path, credentials: &Credentials) -> Result<(), S
     match credentials.check_time(WallClock::system().tls_time()) {
         Ok(()) => Ok(()),
         Err(CredentialsError::Expired { not_after, .. }) => Err(format!(
-            "{}: expired at {}; {NEW_FILE}, or check this host's clock",
+            "{}: expired at {}; {remedy}, or check this host's clock",
             path.display(),
-            format_utc(not_after)
+            format_utc(not_after),
+            remedy = new_file_remedy()
         )),
         Err(error) => Err(error.to_string()),
     }
@@ -238,7 +244,7 @@ fn require_user(
     }
     let command = if is_join { "bundle" } else { "issue" };
     Err(format!(
-        "{}: this certificate is {identity}, and `{verb}` requires a user's: issue one with `mesh certs {command} user NAME`",
+        "{}: this certificate is {identity}, and `{verb}` requires a user's: issue one with `{PROGRAM} certs {command} user NAME`",
         path.display()
     ))
 }

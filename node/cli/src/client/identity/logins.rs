@@ -30,6 +30,7 @@ use serde::{Deserialize, Serialize};
 
 use super::file::{IdentityFileError, read_join};
 use crate::terminal::error::{self, CliError};
+use crate::terminal::program::PROGRAM;
 
 const DIRECTORY: &str = "mesh/logins";
 const CURRENT: &str = "current";
@@ -106,7 +107,10 @@ impl Logins {
         let Some(directory) = &self.directory else {
             return Ok(None);
         };
-        let cluster = read_name(&directory.join(CURRENT), "run `mesh login --use CLUSTER`")?;
+        let cluster = read_name(
+            &directory.join(CURRENT),
+            &format!("run `{PROGRAM} login --use CLUSTER`"),
+        )?;
         Ok(cluster
             .map(|cluster| Login::new(directory, &cluster))
             .filter(Login::exists))
@@ -195,18 +199,16 @@ impl Login {
     /// The error for a login that does not exist.
     pub(crate) fn missing(&self) -> CliError {
         CliError::Usage(format!(
-            "not logged in to {}: run `mesh login ADDRESS` or `mesh login FILE`, or see `mesh login --list`",
+            "not logged in to {}: run `{PROGRAM} login ADDRESS` or `{PROGRAM} login FILE`, or see `{PROGRAM} login --list`",
             self.cluster
         ))
     }
 
     /// The error for a login whose file has an invalid content.
     pub(super) fn damaged(&self) -> CliError {
-        let again = self
-            .sso_options()
-            .map_or("`mesh login FILE`", |_| "`mesh login`");
+        let again = self.sso_options().map_or("login FILE", |_| "login");
         CliError::Usage(format!(
-            "the login to {cluster} is damaged ({}): run {again} again, or `mesh logout {cluster}`",
+            "the login to {cluster} is damaged ({}): run `{PROGRAM} {again}` again, or `{PROGRAM} logout {cluster}`",
             self.path.display(),
             cluster = self.cluster
         ))

@@ -22,7 +22,7 @@ use mesh_user::{Request, UserConfig, UserDialer};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use super::file::{NEW_FILE, is_same_mesh};
+use super::file::{is_same_mesh, new_file_remedy};
 use super::logins::Login;
 use crate::client::connection;
 use crate::terminal::print::remark;
@@ -182,9 +182,10 @@ impl LoginRenewer {
         // Many clusters have no signer, so an earlier warning would be noise.
         if expiry::is_renewal_overdue(current, now) && self.warnings.should_report(()) {
             let warning = format!(
-                "warning: the login to {} expires at {}, and was not renewed: {error:#}; if this continues, {NEW_FILE}\n",
+                "warning: the login to {} expires at {}, and was not renewed: {error:#}; if this continues, {remedy}\n",
                 self.login.cluster,
                 format_utc(current.not_after()),
+                remedy = new_file_remedy(),
             );
             on_thread(move || {
                 remark(&warning);

@@ -28,7 +28,7 @@ impl Reloader {
         } = update;
         let running = loaded.as_ref().ok().map(RunningConfig::of);
         let warnings = match &loaded {
-            Ok(loaded) => loaded.warnings.iter().map(|it| it.text.clone()).collect(),
+            Ok(loaded) => loaded.warnings.iter().map(ToString::to_string).collect(),
             Err(_) => BTreeSet::new(),
         };
         let text = loaded.as_ref().map(text).unwrap_or_default();

@@ -7,8 +7,7 @@ use std::path::Path;
 
 use clap::error::{ContextKind, ErrorKind};
 use mesh_config::schema;
-use mesh_proto::diagnosis::received::split_assignment;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::parse;
 
@@ -22,6 +21,9 @@ fn suggested_commands_parse() {
                 lines.insert(format!("mesh {}", rest.split([end, '\n']).next().unwrap()));
             }
         }
+    }
+    for (words, _) in calls(&[".command(", ".command_with("]) {
+        lines.insert(format!("mesh {words}"));
     }
     assert!(lines.len() > 60, "{lines:#?}");
     lines.retain(|line| parse(line).is_err_and(|error| !is_incomplete(&error)));
@@ -66,6 +68,34 @@ fn suggested_config_is_toml_that_fits_the_schema() {
         }
     }
     assert!(faults.is_empty(), "{faults:#?}");
+    assert!(checked > 5, "{checked}");
+}
+
+#[test]
+fn suggested_entries_fit_the_schema() {
+    let schema = schema();
+    let mut checked = 0;
+    for (key, rest) in calls(&[".entry("]) {
+        // These describe the syntax of any key.
+        if ["key", "name", "NAME"].contains(&key.as_str()) {
+            continue;
+        }
+        let source = rest.trim_start_matches([',', ' ', '\n']);
+        let literal = source
+            .split(')')
+            .next()
+            .unwrap()
+            .trim_start_matches("json!(");
+        // A value that is computed cannot be read here.
+        let Ok(value) = serde_json::from_str::<Value>(literal) else {
+            continue;
+        };
+        let entry = key
+            .rsplit('.')
+            .fold(value, |value, name| json!({ name: value }));
+        assert!(fits_a_section(&entry, &schema), "{entry}");
+        checked += 1;
+    }
     assert!(checked > 40, "{checked}");
 }
 
@@ -116,6 +146,26 @@ fn fits(value: &Value, schema: &Value) -> bool {
 
 /// Returns the string literals of the product's crates, with sample values for their placeholders.
 fn messages() -> Vec<String> {
+    let texts = sources().into_iter().flat_map(|code| literals(&code));
+    texts.map(|text| with_samples(&text)).collect()
+}
+
+/// Returns the calls of these methods of `Remedy` that begin with a literal: that literal, and the code after it.
+fn calls(methods: &[&str]) -> Vec<(String, String)> {
+    let mut found = Vec::new();
+    for code in sources().iter().filter(|code| code.contains("Remedy::")) {
+        for call in methods.iter().flat_map(|method| code.split(method).skip(1)) {
+            if let Some(quoted) = call.trim_start().strip_prefix('"') {
+                let (literal, rest) = quoted.split_once('"').unwrap();
+                found.push((literal.to_owned(), rest.to_owned()));
+            }
+        }
+    }
+    found
+}
+
+/// Returns the files of the product's crates, without their tests.
+fn sources() -> Vec<String> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let mut unread = Vec::from(
         [
@@ -136,7 +186,7 @@ fn messages() -> Vec<String> {
         ]
         .map(|it| root.join(it)),
     );
-    let mut messages = Vec::new();
+    let mut sources = Vec::new();
     while let Some(path) = unread.pop() {
         if path.file_stem().is_some_and(|name| name == "tests") {
             continue;
@@ -146,10 +196,30 @@ fn messages() -> Vec<String> {
         } else if path.extension().is_some_and(|it| it == "rs") {
             let text = fs::read_to_string(path).unwrap();
             let code = text.split("\nmod tests {").next().unwrap();
-            messages.extend(literals(code).iter().map(|text| with_samples(text)));
+            sources.push(code.to_owned());
         }
     }
-    messages
+    sources
+}
+
+/// Splits a text after its first `key = value`, whose value is a string, a list or an inline table.
+fn split_assignment(text: &str) -> Option<(&str, &str)> {
+    let mut depth = 0_usize;
+    let mut is_quoted = false;
+    let mut bytes = text.bytes().enumerate();
+    while let Some((at, byte)) = bytes.next() {
+        match (byte, is_quoted) {
+            (b'\\', true) => _ = bytes.next(),
+            (b'"', _) => is_quoted = !is_quoted,
+            (b'[' | b'{', false) => depth += 1,
+            (b']' | b'}', false) => depth = depth.checked_sub(1)?,
+            _ => continue,
+        }
+        if depth == 0 && !is_quoted {
+            return Some(text.split_at(at + 1));
+        }
+    }
+    None
 }
 
 fn literals(code: &str) -> Vec<String> {
@@ -191,8 +261,9 @@ fn with_samples(text: &str) -> String {
     let mut filled = parts.next().unwrap().to_owned();
     for part in parts {
         let (sample, rest) = match part.split_once('}').filter(|_| !part.starts_with(' ')) {
-            Some(("program", rest)) => ("mesh", rest),
+            Some(("program" | "PROGRAM", rest)) => ("mesh", rest),
             Some(("cluster", rest)) => ("example.com", rest),
+            Some(("again", rest)) => ("login", rest),
             Some(("role", rest)) => ("agent", rest),
             Some(("verb" | "command", rest)) => ("bundle", rest),
             Some(("permission", rest)) => ("admin", rest),

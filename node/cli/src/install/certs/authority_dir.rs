@@ -10,6 +10,7 @@ use mesh_os::Feature;
 use super::{authority_error, trust};
 use crate::terminal::error::{CliError, failed};
 use crate::terminal::print::remark;
+use crate::terminal::program::PROGRAM;
 
 /// The default of `--dir`.
 pub(super) const DEFAULT_DIR: &str = "certs";
@@ -90,7 +91,7 @@ fn select<'a>(default: &'a Path, signer: Option<&'a Path>) -> Result<&'a Path, C
     let Some(signer) = signer else {
         return Err(failed(format!(
             "{}: there is no such file, and this host has no signer; run this on the host with the cluster's CA, or name \
-             its directory with --dir (only a new cluster needs `mesh certs init`)",
+             its directory with --dir (only a new cluster needs `{PROGRAM} certs init`)",
             cert.display()
         )));
     };

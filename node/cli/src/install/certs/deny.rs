@@ -36,6 +36,7 @@ use crate::client::admin::{self, AdminArgs, AdminClient};
 use crate::client::identity::Logins;
 use crate::terminal::error::{CliError, failed, usage};
 use crate::terminal::print::remark;
+use crate::terminal::program::PROGRAM;
 
 /// The time to enter a suggested entry and to deliver it to all proxies.
 const DELIVERY_MARGIN_SECS: i64 = 60;
@@ -219,7 +220,7 @@ async fn deny(
     if older_agents > 0 && !to_sign.is_empty() {
         remark(&format!(
             "warning: connected agents of version 0.6.0 or earlier: {older_agents}; they still accept a denied proxy: upgrade \
-             them, or add the entry to their tls.deny, as `mesh setup deny` does\n"
+             them, or add the entry to their tls.deny, as `{PROGRAM} setup deny` does\n"
         ));
     }
     admin::join_errors(&errors).map_err(CliError::Failed)

@@ -12,6 +12,7 @@ use mesh_os::fs::USES_ACCESS_LISTS;
 
 use super::{authority_dir, serve};
 use crate::terminal::error::{CliError, failed, usage};
+use crate::terminal::program::PROGRAM;
 
 #[derive(Debug, Args)]
 pub(super) struct LifetimesArgs {
@@ -73,7 +74,7 @@ pub(super) fn init(dir: &Path) -> Result<String, CliError> {
     let lifetimes = Lifetimes::OF_NEW_CLUSTER;
     write(&path, lifetimes).map_err(|error| {
         failed(format!(
-            "wrote the CA, but cannot write {shown}: {error}; create it with `mesh certs lifetimes` and the option --agent-days {}",
+            "wrote the CA, but cannot write {shown}: {error}; create it with `{PROGRAM} certs lifetimes` and the option --agent-days {}",
             lifetimes.agent
         ))
     })?;

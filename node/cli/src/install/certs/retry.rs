@@ -7,6 +7,7 @@ use mesh_config::api::admin_api::{AcmeOrder, AcmeOrderState, AcmeRetry, AcmeRetr
 use crate::client::admin::{self, AdminArgs, json};
 use crate::terminal::error::CliError;
 use crate::terminal::print::print;
+use crate::terminal::program::PROGRAM;
 
 #[derive(Debug, Args)]
 pub(super) struct RetryArgs {
@@ -34,7 +35,7 @@ pub(super) fn run(args: &RetryArgs) -> Result<(), CliError> {
         match state {
             AcmeOrderState::Valid => print(&format!("{proxy} has a current certificate for {site}\n"))?,
             AcmeOrderState::Pending => errors.push(format!(
-                "the order for {site} at {proxy} has no result yet, and continues: `mesh status` will show whether it failed"
+                "the order for {site} at {proxy} has no result yet, and continues: `{PROGRAM} status` will show whether it failed"
             )),
             AcmeOrderState::Failed { error, next_order } => errors.push(format!(
                 "the order for {site} at {proxy} failed: {error}; the next order is at {next_order}"

@@ -10,6 +10,7 @@ use mesh_os::Feature;
 use super::authority_dir::DEFAULT_DIR;
 use crate::terminal::error::{CliError, failed};
 use crate::terminal::input::read_input;
+use crate::terminal::program::PROGRAM;
 
 /// The private key that `mesh setup sso --ssh` writes beside the CA key.
 pub(crate) const SSH_CA_FILE: &str = "ssh-ca.key";
@@ -46,7 +47,7 @@ fn find(dir: Option<&Path>) -> Result<PathBuf, CliError> {
         return Ok(path);
     }
     Err(failed(format!(
-        "{} does not exist: run this on the signer's host after `mesh setup sso` with --ssh, or name the file of sso.ssh_ca_file",
+        "{} does not exist: run this on the signer's host after `{PROGRAM} setup sso` with --ssh, or name the file of sso.ssh_ca_file",
         path.display()
     )))
 }

@@ -88,7 +88,7 @@ pub(super) fn run(args: &InitArgs) -> Result<String, CliError> {
     let unit = name.filter(|_| args.production);
     let text = match unit {
         Some(name) => template.for_unit(name, &args.include)?,
-        None => program::with_bare_name(&template.text()).into_owned(),
+        None => template.text(),
     };
     let Some(output) = &args.output else {
         return Ok(text);

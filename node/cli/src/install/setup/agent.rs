@@ -21,7 +21,7 @@ use crate::operate::checks::{Finding, connected_processes};
 use crate::process::runtime::block_on;
 use crate::process::sources::allow_rules;
 use crate::terminal::error::{CliError, usage};
-use crate::terminal::program;
+use crate::terminal::program::{self, PROGRAM};
 
 const KEEP_HINT: &str =
     "; to upgrade the program alone, write --keep-config instead of --allow and --service";
@@ -155,7 +155,7 @@ fn next_steps(args: &AgentArgs, host: &Host, name: &NodeName, enrols: bool) -> S
     }
     let agent = if enrols {
         text += &format!(
-            "The signer names this agent {name}-…, and `mesh agents` lists it. Write that name for AGENT.\n"
+            "The signer names this agent {name}-…, and `{PROGRAM} agents` lists it. Write that name for AGENT.\n"
         );
         "AGENT"
     } else {

@@ -8,6 +8,7 @@ use clap::Args;
 use mesh_config::{ConfigFiles, RoleSpec, Warning, WarningKind};
 use mesh_os::Feature;
 use mesh_os::shell::Shell;
+use mesh_proto::remedy::Remedy;
 use mesh_proto::target::{IpProtocol, Target};
 
 pub(super) use self::config::{AgentConfig, with_additions};
@@ -57,7 +58,7 @@ pub(super) fn run(args: &AllowArgs) -> Result<(), CliError> {
             plan.warnings.push(Finding::warning(
                 "allow",
                 found,
-                "`mesh config show` lists them",
+                Remedy::default().command("config show").then(" lists them"),
             ));
         }
     }
@@ -107,11 +108,11 @@ pub(super) fn run(args: &AllowArgs) -> Result<(), CliError> {
 }
 
 /// Returns those warnings of a config that concern its allow rules.
-pub(super) fn rule_warnings(warnings: &[Warning]) -> impl Iterator<Item = &str> {
+pub(super) fn rule_warnings(warnings: &[Warning]) -> impl Iterator<Item = String> {
     let warnings = warnings
         .iter()
         .filter(|it| it.kind == WarningKind::AllowRule);
-    warnings.map(|it| it.text.as_str())
+    warnings.map(Warning::to_string)
 }
 
 /// Returns the command that makes the target public, which runs on another host.

@@ -24,7 +24,7 @@ use super::{HostArgs, ListenerArgs, load, set_up_node, sources};
 use crate::install::certs::records;
 use crate::terminal::error::{CliError, failed, usage};
 use crate::terminal::input::read_input;
-use crate::terminal::program;
+use crate::terminal::program::{self, PROGRAM};
 
 const EAB_KEY_FILE: &str = "acme-eab.key";
 
@@ -140,7 +140,7 @@ fn plan_for(args: &ClusterArgs, host: &Host) -> Result<Plan, CliError> {
             plan.file(login, &join, content, Ownership::PRIVATE);
         }
         plan.next += &format!(
-            "On this host, issue the join file of an agent, and give it to `mesh setup agent` on its host:\n\
+            "On this host, issue the join file of an agent, and give it to `{PROGRAM} setup agent` on its host:\n\
              next: {program} certs bundle agent a1 --dir {} --proxy {} --output a1.join\n",
             shell_word(&host.signer_dir),
             shell_word(&address),

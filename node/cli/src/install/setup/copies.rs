@@ -17,6 +17,7 @@ use crate::install::certs::deny::how_to_retire;
 use crate::operate::checks::Finding;
 use crate::process::runtime::block_on;
 use crate::terminal::error::CliError;
+use crate::terminal::program::PROGRAM;
 
 #[derive(Default)]
 pub(super) struct Copies {
@@ -72,7 +73,9 @@ impl Copies {
         if !others.is_empty() {
             // A follower of a former source has no directory for the files.
             if SharingRole::of(config) == Some(SharingRole::Source) {
-                copies.commands += "If a proxy below still follows a former source, point it to this one with `mesh setup follow` instead of copying.\n";
+                copies.commands += &format!(
+                    "If a proxy below still follows a former source, point it to this one with `{PROGRAM} setup follow` instead of copying.\n"
+                );
             }
             copies.commands += "The other proxies need the same files:\n";
         }

@@ -5,6 +5,7 @@ use mesh_config::snapshot::SavedSnapshot;
 use mesh_config::{ConfigFiles, ProxySpec, Sources};
 use mesh_link::observe::problems::listed;
 use mesh_proto::name::NodeName;
+use mesh_proto::remedy::Remedy;
 use tokio::time::{Instant, sleep};
 
 use super::node::proxy_spec;
@@ -64,7 +65,7 @@ pub(super) fn unchecked(spec: &ProxySpec) -> Propagation {
         Finding::warning(
             CHECK,
             format!("the change reaches {names} only while {name} runs"),
-            format!("start {name}, and check `mesh status`"),
+            Remedy::from(format!("start {name}, and check ")).command("status"),
         )
     }));
     Propagation {
@@ -139,8 +140,9 @@ pub(super) async fn wait(node: &Running, sources: &Sources, spec: &ProxySpec) ->
             let found = listed(&followers).map(|names| {
                 format!("cannot tell whether the change has reached {names}: {error}")
             });
-            let findings =
-                Vec::from_iter(found.map(|it| Finding::error(CHECK, it, "check `mesh status`")));
+            let findings = Vec::from_iter(
+                found.map(|it| Finding::error(CHECK, it, Remedy::from("check ").command("status"))),
+            );
             return Propagation {
                 followers,
                 findings,
@@ -154,7 +156,11 @@ pub(super) async fn wait(node: &Running, sources: &Sources, spec: &ProxySpec) ->
             findings: vec![Finding::warning(
                 "source",
                 format!("{name} is not the source yet"),
-                "`mesh status` shows why; with reload_on = \"signal\", reload the node",
+                Remedy::default()
+                    .command("status")
+                    .then(" shows why; with ")
+                    .entry("reload_on", "signal")
+                    .then(", reload the node"),
             )],
         };
     }
@@ -170,7 +176,9 @@ pub(super) async fn wait(node: &Running, sources: &Sources, spec: &ProxySpec) ->
             vec![Finding::error(
                 CHECK,
                 found,
-                "`mesh status` shows the remedy",
+                Remedy::default()
+                    .command("status")
+                    .then(" shows the remedy"),
             )]
         }
         None => state.followers.iter().map(finding).collect(),
@@ -221,16 +229,18 @@ async fn wait_for_source(node: &Running, spec: &ProxySpec, source: &NodeName) ->
         Some((state, false)) if has_answer(&state) => Finding::warning(
             "source",
             format!("this proxy receives no changes from {source}, and serves its last copy"),
-            format!(
-                "`mesh status` shows why; start {source}, or correct its address in proxy.peers"
-            ),
+            Remedy::default().command("status").then(format!(
+                " shows why; start {source}, or correct its address in proxy.peers"
+            )),
         ),
         Some((_, false)) | None => Finding::error(
             "source",
             format!("this proxy has not saved the config of {source}"),
-            format!(
-                "`mesh status` shows why; if {source} is not a source yet, run `mesh setup source` there"
-            ),
+            Remedy::default()
+                .command("status")
+                .then(format!(" shows why; if {source} is not a source yet, run "))
+                .command("setup source")
+                .then(" there"),
         ),
     }
 }
@@ -249,7 +259,8 @@ async fn first_certificate(
         .find(|it| ingress.serves(it) && !it.name.starts_with('*'))?;
     let mut finding = node.certificate(&site.name).await?;
     if let Some(remedy) = &mut finding.remedy {
-        *remedy = format!("{source} needs proxy.share_acme_keys too; if it has that, {remedy}");
+        let first = format!("{source} needs proxy.share_acme_keys too; if it has that, ");
+        *remedy = Remedy::from(first).then(&*remedy);
     }
     Some(finding)
 }
@@ -303,12 +314,14 @@ fn finding(follower: &Follower) -> Finding {
         (FollowerState::Pending, _) => Finding::error(
             CHECK,
             format!("{name} has not applied the change within {RELOAD_MAX:?}"),
-            "`mesh status` on its host shows why",
+            Remedy::default()
+                .command("status")
+                .then(" on its host shows why"),
         ),
         (FollowerState::Ahead, _) => Finding::error(
             CHECK,
             format!("{name} has changes that this proxy lacks"),
-            "choose between the two with `mesh config recover`",
+            Remedy::from("choose between the two with ").command("config recover"),
         ),
     }
 }

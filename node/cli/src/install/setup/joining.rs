@@ -21,7 +21,7 @@ use super::templates::{ACCESS_FILE, ProxyTemplate, admin_listen, listen_text, pu
 use super::{HostArgs, ListenerArgs, set_up_node};
 use crate::terminal::error::{CliError, failed, usage};
 use crate::terminal::input::read_input;
-use crate::terminal::program;
+use crate::terminal::program::{self, PROGRAM};
 
 const SHARED_FILES_MAX: usize = 16_384;
 
@@ -114,12 +114,12 @@ fn sharing_role(args: &ProxyArgs, host: &Host, name: &NodeName) -> Result<Sharin
             Ok(SharingRole::Follower(source.clone()))
         }
         (Some(source), Some(_)) => Err(usage(format!(
-            "{name} has shared files of its own, so nothing was changed: give them up with `mesh setup follow {source}`, \
+            "{name} has shared files of its own, so nothing was changed: give them up with `{PROGRAM} setup follow {source}`, \
              or keep them with --shared {} in place of --follow",
             host.shared_dir().display()
         ))),
         (None, Some(SharingRole::Follower(source))) => Err(usage(format!(
-            "{name} follows {source}, so nothing was changed: write --follow {source} in place of --shared, or run `mesh setup source`"
+            "{name} follows {source}, so nothing was changed: write --follow {source} in place of --shared, or run `{PROGRAM} setup source`"
         ))),
         (None, role) => Ok(role.unwrap_or(SharingRole::Independent)),
     }
@@ -169,12 +169,12 @@ pub(super) fn read_join(path: &Path, kind: Kind) -> Result<(Credentials, String)
     let (path, identity) = (path.display(), credentials.identity());
     if credentials.enrolment().is_some() && kind != Kind::Agent {
         return Err(usage(format!(
-            "{path} is an enrolment file: give it to `mesh setup agent`, or issue a join file for this host"
+            "{path} is an enrolment file: give it to `{PROGRAM} setup agent`, or issue a join file for this host"
         )));
     }
     if identity.kind != kind {
         return Err(usage(format!(
-            "{path} belongs to {identity}: issue a file for the role {kind} with `mesh certs bundle`"
+            "{path} belongs to {identity}: issue a file for the role {kind} with `{PROGRAM} certs bundle`"
         )));
     }
     if file.proxies.is_empty() {

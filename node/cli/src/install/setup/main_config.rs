@@ -9,6 +9,7 @@ use toml_edit::{Array, DocumentMut, Item, Value};
 use super::node::document;
 use super::plan::read;
 use crate::terminal::error::{CliError, usage};
+use crate::terminal::program::PROGRAM;
 
 /// Where a proxy gets its grants and sites.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -30,7 +31,7 @@ impl SharingRole {
 pub(super) fn only_at_source(source: &NodeName) -> CliError {
     usage(format!(
         "this proxy follows {source}, so nothing was changed: run the command on the host of {source}, or make this \
-         proxy the source with `mesh setup source`"
+         proxy the source with `{PROGRAM} setup source`"
     ))
 }
 

@@ -9,8 +9,10 @@ use mesh_config::{
     Format, IngressConfig, ProxySpec, ReloadPlan, Resolved, RoleSpec, Settings, WarningKind,
 };
 use mesh_os::fs::Lock;
+use mesh_proto::grant::Grant;
 use mesh_proto::name::{AgentRef, NodeName};
 use mesh_proto::principal::Principal;
+use mesh_proto::remedy::Remedy;
 use mesh_proto::target::Target;
 use toml_edit::DocumentMut;
 
@@ -24,6 +26,7 @@ use super::{HostArgs, checksum, sources, temporary};
 use crate::operate::checks::{ANY_LABEL, Finding};
 use crate::process::runtime::block_on;
 use crate::terminal::error::{CliError, failed, usage};
+use crate::terminal::program::{PROGRAM, invocation};
 
 const LOCK_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -178,7 +181,7 @@ pub(super) fn config_with_shared_files(
 
 fn not_from_setup(host: &Host, config: &Path) -> CliError {
     usage(format!(
-        "{} is not the config of a proxy that includes {}, as `mesh setup` writes it: correct --name, or create that \
+        "{} is not the config of a proxy that includes {}, as `{PROGRAM} setup` writes it: correct --name, or create that \
          directory and name it in the key include",
         config.display(),
         host.shared_dir().display()
@@ -257,14 +260,14 @@ pub(super) fn no_node(host: &Host, role: &str) -> CliError {
         .min();
     if let Some(file) = other_format {
         return usage(format!(
-            "{} has no {role} with a config in TOML, the only format that `mesh setup` changes: if {} is its config, \
+            "{} has no {role} with a config in TOML, the only format that `{PROGRAM} setup` changes: if {} is its config, \
              edit that",
             host.config_dir.display(),
             file.display()
         ));
     }
     usage(format!(
-        "{} has no {role} from `mesh setup`: run this on the host of one, as root or with its --dir",
+        "{} has no {role} from `{PROGRAM} setup`: run this on the host of one, as root or with its --dir",
         host.config_dir.display()
     ))
 }
@@ -280,7 +283,7 @@ pub(super) fn lock(host: &Host) -> Result<Option<Lock>, CliError> {
             }
         }
         Err(failed(format!(
-            "another `mesh setup` is changing {}: repeat this command when it has ended",
+            "another `{PROGRAM} setup` is changing {}: repeat this command when it has ended",
             host.config_dir.display()
         )))
     })
@@ -347,7 +350,7 @@ pub(super) fn not_toml(path: &Path) -> CliError {
         ));
     }
     usage(format!(
-        "{} is not valid TOML: `mesh config check` names the line",
+        "{} is not valid TOML: `{PROGRAM} config check` names the line",
         path.display()
     ))
 }
@@ -400,10 +403,9 @@ fn check_default(file: &Path, installed: &Resolved, staged: &Resolved) -> Result
     }
     let needed = old.grants_replacing_default();
     if had_default && !has_default && !needed.is_empty() {
-        let grants: String = needed
-            .iter()
-            .map(|grant| format!(" [[grant]] {grant}"))
-            .collect();
+        let grants = Remedy::default()
+            .tables("grant", needed.iter().map(Grant::entries))
+            .to_lines(invocation());
         return Err(failed(format!(
             "{file} would have the first grant of \"dial\" for an ingress, which closes the other sites and ports, so \
              nothing was changed: first add to the config of every proxy:{grants}"

@@ -23,6 +23,7 @@ use super::site::{
 use super::{load, sources};
 use crate::operate::checks::Finding;
 use crate::terminal::error::{CliError, failed, usage};
+use crate::terminal::program::PROGRAM;
 
 const PASSWORD_BYTES: usize = 16;
 
@@ -58,7 +59,7 @@ pub(super) fn run(args: &PasswordArgs) -> Result<(), CliError> {
     let file = host.shared_dir().join(file_name(&site, "toml"));
     if !file.exists() {
         return Err(usage(format!(
-            "{} does not exist: correct the name, or create the site with `mesh setup site` and its option --password",
+            "{} does not exist: correct the name, or create the site with `{PROGRAM} setup site` and its option --password",
             file.display()
         )));
     }
@@ -76,8 +77,9 @@ pub(super) fn run(args: &PasswordArgs) -> Result<(), CliError> {
             plan.file(proxy.file, &text, Content::Changed, host.config_owner);
             plan.next = format!("{site} no longer needs a password.\n");
             if passwords.has_sso {
-                plan.next +=
-                    "It still needs a login, which `mesh setup site` removes with --no-sso.\n";
+                plan.next += &format!(
+                    "It still needs a login, which `{PROGRAM} setup site` removes with --no-sso.\n"
+                );
             }
             passwords.plan_removal(&mut plan, &staged);
         }
@@ -162,7 +164,7 @@ impl Passwords {
         let (others, has_one) = self.without(person);
         if has_one && !is_renewed {
             plan.next += &format!(
-                "{person} already has a password. `mesh setup password {site} {person} --replace` makes a new one.\n"
+                "{person} already has a password. `{PROGRAM} setup password {site} {person} --replace` makes a new one.\n"
             );
             return Ok(());
         }
@@ -190,7 +192,7 @@ impl Passwords {
         }
         if others.trim().is_empty() && !self.has_sso {
             plan.next += &format!(
-                "No one can open {site} now. To make it public, run `mesh setup password {} --remove --public`.\n",
+                "No one can open {site} now. To make it public, run `{PROGRAM} setup password {} --remove --public`.\n",
                 self.arguments()
             );
         }

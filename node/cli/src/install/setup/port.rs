@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::ops::RangeInclusive;
 
 use clap::Args;
+use mesh_proto::remedy::Remedy;
 use mesh_proto::target::IpProtocol;
 use mesh_proto::target::TargetRange;
 
@@ -18,6 +19,7 @@ use super::templates::{
 use super::verify::Check;
 use crate::operate::checks::Finding;
 use crate::terminal::error::{CliError, usage};
+use crate::terminal::program::invocation;
 
 #[derive(Debug, Args)]
 pub(super) struct PortArgs {
@@ -147,7 +149,10 @@ pub(super) fn run(args: &PortArgs) -> Result<(), CliError> {
 /// Reports another ingress with the port, which the user may expect to close. A port that does not exist is no error, so
 /// that a removal can be repeated.
 fn check_others(plan: &mut Plan, proxy: &Proxy, args: &PortArgs) -> Result<(), CliError> {
-    const REMEDY: &str = "to remove it, name its protocol and its whole range, or edit the file that `mesh config show` names";
+    let remedy =
+        Remedy::from("to remove it, name its protocol and its whole range, or edit the file that ")
+            .command("config show")
+            .then(" names");
     let (protocol, ports) = &args.port;
     let mut ranges = proxy.spec.ingresses.iter().map(|it| it.range());
     let Some(other) = ranges.find(|range| {
@@ -160,9 +165,10 @@ fn check_others(plan: &mut Plan, proxy: &Proxy, args: &PortArgs) -> Result<(), C
     if args.change.remove && !proxy.file.exists() {
         let file = proxy.file.display();
         return Err(usage(format!(
-            "{file} does not exist, and {found}: {REMEDY}"
+            "{file} does not exist, and {found}: {}",
+            remedy.to_lines(invocation())
         )));
     }
-    plan.warnings.push(Finding::warning("port", found, REMEDY));
+    plan.warnings.push(Finding::warning("port", found, remedy));
     Ok(())
 }

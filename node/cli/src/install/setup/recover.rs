@@ -29,6 +29,7 @@ use crate::process::runtime::block_on;
 use crate::process::sources::SourceArgs;
 use crate::terminal::error::{CliError, failed, usage};
 use crate::terminal::print::print;
+use crate::terminal::program::{PROGRAM, invocation};
 
 #[derive(Debug, Args)]
 #[command(group(ArgGroup::new("direction").required(true).args(["from", "keep"])))]
@@ -70,8 +71,13 @@ pub(crate) fn run(args: &RecoverArgs) -> Result<(), CliError> {
         )));
     };
     let node = block_on(async { Ok(Running::of(&spec.common).await) })?;
-    let node =
-        node.map_err(|it| failed(format!("{}; {}", it.found, it.remedy.unwrap_or_default())))?;
+    let node = node.map_err(|it| {
+        failed(format!(
+            "{}; {}",
+            it.found,
+            it.remedy.unwrap_or_default().to_lines(invocation())
+        ))
+    })?;
     let Some(ahead) = block_on(followers_ahead(&node, args.from.as_ref()))? else {
         return print(&format!(
             "{name} is not behind its followers, so nothing was changed\n"
@@ -97,7 +103,7 @@ pub(crate) fn run(args: &RecoverArgs) -> Result<(), CliError> {
     let examination = Examination::from(block_on(async {
         let digest = followers::wait_for_files(&node, &sources).await.ok_or_else(|| {
             failed(format!(
-                "{name} has not applied its files, and still admits no one: `mesh status` shows why; correct that or \
+                "{name} has not applied its files, and still admits no one: `{PROGRAM} status` shows why; correct that or \
                  reload the proxy, and repeat this command"
             ))
         })?;

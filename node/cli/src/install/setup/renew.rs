@@ -20,7 +20,7 @@ use super::plan::{Content, Plan, parse_join, read};
 use super::signer::Signer;
 use crate::install::certs::trust;
 use crate::terminal::error::{CliError, failed, usage};
-use crate::terminal::program;
+use crate::terminal::program::{self, PROGRAM};
 
 #[derive(Debug, Args)]
 pub(super) struct RenewArgs {
@@ -98,7 +98,7 @@ fn add(
     // The account of a proxy can write its file, and must not obtain another identity with an old key.
     if proxy.is_some_and(|name| (identity.kind, &identity.name) != (Kind::Proxy, name)) {
         return Err(cannot(format!(
-            "it has the certificate of {identity}; replace it with a file of `mesh certs bundle proxy`"
+            "it has the certificate of {identity}; replace it with a file of `{PROGRAM} certs bundle proxy`"
         )));
     }
     let now = clock.unix_time();

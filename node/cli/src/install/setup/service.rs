@@ -18,6 +18,7 @@ use self::program::Installed;
 use crate::daemon::run::service::FLAG;
 use crate::daemon::service::{PREFIX, Service, places};
 use crate::terminal::error::{CliError, failed};
+use crate::terminal::program::PROGRAM;
 
 /// The time that a shutdown of the host grants beyond the drain.
 const SHUTDOWN_MARGIN: Duration = Duration::from_secs(30);
@@ -83,7 +84,7 @@ impl Service {
     fn exists(&self) -> Result<bool, CliError> {
         match manager::command_line(&self.name).map_err(|error| self.cannot("query", &error))? {
             Some(command) if !command.contains(FLAG) => Err(failed(format!(
-                "the service {} is not from `mesh setup`, so nothing was changed: it runs {command}",
+                "the service {} is not from `{PROGRAM} setup`, so nothing was changed: it runs {command}",
                 self.name
             ))),
             command => Ok(command.is_some()),

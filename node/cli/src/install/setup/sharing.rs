@@ -25,7 +25,7 @@ use crate::operate::checks::Finding;
 use crate::process::runtime::block_on;
 use crate::terminal::error::{CliError, failed, usage};
 use crate::terminal::print::print;
-use crate::terminal::program;
+use crate::terminal::program::{self, PROGRAM};
 
 /// The most former shared directories that a host keeps.
 const FORMER_DIRS_MAX: u32 = 1000;
@@ -88,9 +88,9 @@ pub(super) fn source(args: &SourceArgs) -> Result<(), CliError> {
         check_copy(&saved, source, &directory, args.accept_outdated)?;
         let running = running_state(&spec, &|_| true)?;
         if running.is_some_and(|it| it.number != saved.lineage.number()) {
-            return Err(failed(
-                "this proxy has not saved its latest copy, so nothing was changed: correct the problem that `mesh status` shows, or choose another follower",
-            ));
+            return Err(failed(format!(
+                "this proxy has not saved its latest copy, so nothing was changed: correct the problem that `{PROGRAM} status` shows, or choose another follower"
+            )));
         }
         copy = saved.copy;
     }
@@ -172,9 +172,12 @@ fn check_source(args: &FollowArgs, spec: &ProxySpec) -> Result<(), CliError> {
     let (problem, remedy) = match state.map(|it| it.peers.get(source).copied()) {
         Some(Some(false)) => (
             "offers no config",
-            "run `mesh setup source` there first, or see `mesh status`",
+            format!("run `{PROGRAM} setup source` there first, or see `{PROGRAM} status`"),
         ),
-        Some(None) if !has_address => ("is not connected", "start it, or add --proxy HOST[:PORT]"),
+        Some(None) if !has_address => (
+            "is not connected",
+            "start it, or add --proxy HOST[:PORT]".into(),
+        ),
         Some(_) | None => return Ok(()),
     };
     Err(failed(format!(
@@ -221,7 +224,7 @@ pub(super) fn follow(args: &FollowArgs) -> Result<(), CliError> {
     let (name, source, directory) = (&spec.common.name, &args.source, host.shared_dir());
     if name == source {
         return Err(usage(format!(
-            "this proxy is {name}: name another one, or run `mesh setup source`"
+            "this proxy is {name}: name another one, or run `{PROGRAM} setup source`"
         )));
     }
     let mut addresses = source_addresses(args, &spec)?;

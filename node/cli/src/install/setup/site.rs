@@ -8,6 +8,7 @@ use clap::Args;
 use mesh_config::api::admin_api::ExplainRequest;
 use mesh_config::{IngressAuth, Site, WarningKind};
 use mesh_proto::name::NodeName;
+use mesh_proto::remedy::Remedy;
 
 use self::scheme::SchemeArgs;
 use self::sso::LoginArgs;
@@ -20,6 +21,7 @@ use super::templates::{FIRST_PROXY, quoted};
 use super::verify::Check;
 use crate::operate::checks::{ANY_LABEL, Finding};
 use crate::terminal::error::{CliError, usage};
+use crate::terminal::program::PROGRAM;
 
 /// In the agent or the target of a site: the label that its `*.` covers.
 pub(super) const PLACEHOLDER: &str = "{}";
@@ -131,9 +133,9 @@ pub(super) fn run(args: &SiteArgs) -> Result<(), CliError> {
     plan.notices.extend(on_login_host.map(ToString::to_string));
     let mut warnings = staged.warnings.iter();
     if warnings.any(|it| it.kind == WarningKind::NoSitesIngress) {
-        return Err(usage(
-            "the proxy has no ingress for sites: repeat `mesh setup cluster` with --email, which opens ports 80 and 443",
-        ));
+        return Err(usage(format!(
+            "the proxy has no ingress for sites: repeat `{PROGRAM} setup cluster` with --email, which opens ports 80 and 443"
+        )));
     }
     plan.file(proxy.file, &text, Content::Config, host.config_owner);
     let narrowing = login
@@ -155,7 +157,7 @@ pub(super) fn run(args: &SiteArgs) -> Result<(), CliError> {
         (None, false) => "is public".to_owned(),
     };
     plan.next += &format!(
-        "The site {state}. `mesh sites` shows its state and its certificate.\n\
+        "The site {state}. `{PROGRAM} sites` shows its state and its certificate.\n\
          To try it from any machine, open https://{}{port}{path}/\n",
         name.replacen('*', "NAME", 1)
     );
@@ -196,7 +198,9 @@ fn plan_removal(
         plan.warnings.push(Finding::warning(
             "site",
             found,
-            "`mesh sites` shows whether it is public",
+            Remedy::default()
+                .command("sites")
+                .then(" shows whether it is public"),
         ));
     }
     Ok(())
@@ -284,7 +288,7 @@ fn require_file(proxy: &Proxy, site: &str) -> Result<(), CliError> {
         return Ok(());
     }
     Err(usage(format!(
-        "the site {site} is not from `mesh setup site`, or needs --path, so nothing was changed: `mesh config show` names its file"
+        "the site {site} is not from `{PROGRAM} setup site`, or needs --path, so nothing was changed: `{PROGRAM} config show` names its file"
     )))
 }
 

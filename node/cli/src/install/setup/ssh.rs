@@ -23,6 +23,7 @@ use self::sshd::SshdSettings;
 use crate::terminal::error::{CliError, failed, usage};
 use crate::terminal::input::read_input;
 use crate::terminal::print::{print, remark};
+use crate::terminal::program::PROGRAM;
 
 #[derive(Debug, Args)]
 pub(super) struct SshArgs {
@@ -85,7 +86,7 @@ pub(super) fn run(args: &SshArgs) -> Result<(), CliError> {
     }
     match changes.first().filter(|_| !args.remove && !args.dry_run) {
         Some(AccountChange { account, .. }) => print(&format!(
-            "next: on your own machine, run `mesh login` and `mesh ssh {}@AGENT`\n",
+            "next: on your own machine, run `{PROGRAM} login` and `{PROGRAM} ssh {}@AGENT`\n",
             account.name
         )),
         None => Ok(()),
@@ -100,7 +101,7 @@ fn lines(args: &SshArgs) -> Result<Vec<(&str, Option<String>)>, CliError> {
         authority = Some(text.parse::<SshPublicKey>().map_err(|why| {
             let name = name.display();
             usage(format!(
-                "{name} {why}: use the output of `mesh certs ssh-ca`"
+                "{name} {why}: use the output of `{PROGRAM} certs ssh-ca`"
             ))
         })?);
     }

@@ -12,6 +12,7 @@ use mesh_proto::actor::GROUP_PREFIX;
 use mesh_proto::grant::Permission;
 use mesh_proto::name::{InvalidName, NodeName, UserGroup};
 use mesh_proto::principal::Principal;
+use mesh_proto::remedy::Remedy;
 use mesh_proto::target::DialTarget;
 
 use self::remove::{remove, with_revocation};
@@ -169,7 +170,8 @@ pub(super) fn run(args: &UserArgs) -> Result<(), CliError> {
                 plan.warnings.push(Finding::warning(
                     "certificate",
                     format!("the proxy's deny list rejects the new certificate of {user}"),
-                    "choose another name, or lift the entry with `mesh certs deny --remove`",
+                    Remedy::from("choose another name, or lift the entry with ")
+                        .command("certs deny --remove"),
                 ));
             }
         }
@@ -287,7 +289,9 @@ fn other_rights(proxy: &Proxy, user: &NodeName) -> Option<Finding> {
     Some(Finding::warning(
         "grant",
         found,
-        format!("`mesh explain --as user:{user} AGENT/TARGET` names them"),
+        Remedy::default()
+            .command_with("explain --as", &[&format!("user:{user}"), &"AGENT/TARGET"])
+            .then(" names them"),
     ))
 }
 

@@ -9,7 +9,7 @@ use mesh_config::api::admin_api::{
     DenyMatches, DenyQuery, DenyScope, DetailedExplanation, ExplainRequest, Peer, ProblemKind,
     ReloadState, SiteList, SiteTls, SiteTlsState, SitesQuery, Status, Step, StepState,
 };
-use mesh_io::message::shell_word;
+use mesh_proto::remedy::Remedy;
 use mesh_proto::target::{IpProtocol, Target};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -91,7 +91,7 @@ impl Running {
             None => Err(unchecked(
                 name,
                 "its config names no admin listener",
-                "set admin.listen",
+                "set admin.listen".into(),
             )),
         }
     }
@@ -107,10 +107,15 @@ impl Running {
                     is_new: false,
                 });
             }
-            Ok(Ok(other)) => (format!("{} has its admin port", other.name), "start it"),
-            Ok(Err(ClientError::Unreachable { .. })) => ("it is not running".into(), "start it"),
-            Ok(Err(error)) => (error.to_string(), "use `mesh explain`"),
-            Err(_) => ("it does not answer".into(), "read its log"),
+            Ok(Ok(other)) => (
+                format!("{} has its admin port", other.name),
+                "start it".into(),
+            ),
+            Ok(Err(ClientError::Unreachable { .. })) => {
+                ("it is not running".into(), "start it".into())
+            }
+            Ok(Err(error)) => (error.to_string(), Remedy::from("use ").command("explain")),
+            Err(_) => ("it does not answer".into(), "read its log".into()),
         };
         Err(unchecked(name, &why, remedy))
     }
@@ -165,7 +170,11 @@ impl Running {
             let step = match self.outstanding_step().await {
                 Ok(step) => step?,
                 Err(error) => {
-                    return Some(unchecked(name, &error.to_string(), "use `mesh status`"));
+                    return Some(unchecked(
+                        name,
+                        &error.to_string(),
+                        Remedy::from("use ").command("status"),
+                    ));
                 }
             };
             if started.elapsed() >= QUIET_WAIT {
@@ -175,7 +184,11 @@ impl Running {
                 return Some(Finding::warning(
                     "reload",
                     format!("{name} has not {step} within {RELOAD_MAX:?}"),
-                    "`mesh status` shows why; with reload_on = \"signal\", reload the node",
+                    Remedy::default()
+                        .command("status")
+                        .then(" shows why; with ")
+                        .entry("reload_on", "signal")
+                        .then(", reload the node"),
                 ));
             }
             sleep(POLL_INTERVAL).await;
@@ -201,7 +214,9 @@ impl Running {
                 findings.push(Finding::warning(
                     "peers",
                     format!("the proxy {} is {}", peer.name, peer.state),
-                    "start it; `mesh peers` has its last error",
+                    Remedy::from("start it; ")
+                        .command("peers")
+                        .then(" has its last error"),
                 ));
             }
         }
@@ -228,7 +243,7 @@ impl Running {
                     return vec![unchecked(
                         &subject,
                         &error.to_string(),
-                        "use `mesh explain`",
+                        Remedy::from("use ").command("explain"),
                     )];
                 }
             }
@@ -255,10 +270,20 @@ impl Running {
                     return Finding::error(
                         "deny",
                         format!("{name} still accepts {entry}"),
-                        "`mesh status` shows why; with reload_on = \"signal\", reload the node",
+                        Remedy::default()
+                            .command("status")
+                            .then(" shows why; with ")
+                            .entry("reload_on", "signal")
+                            .then(", reload the node"),
                     );
                 }
-                Err(error) => return unchecked(entry, &error.to_string(), "use `mesh status`"),
+                Err(error) => {
+                    return unchecked(
+                        entry,
+                        &error.to_string(),
+                        Remedy::from("use ").command("status"),
+                    );
+                }
             }
         }
     }
@@ -273,7 +298,11 @@ impl Running {
             let list = match self.client.get::<SiteList>(&path).await {
                 Ok(list) => list,
                 Err(error) => {
-                    return Some(unchecked(&subject, &error.to_string(), "use `mesh status`"));
+                    return Some(unchecked(
+                        &subject,
+                        &error.to_string(),
+                        Remedy::from("use ").command("status"),
+                    ));
                 }
             };
             let entry = list.sites.into_iter().find(|it| it.name == site)?;
@@ -294,18 +323,15 @@ impl Running {
             }
             SiteTlsState::Pending => (
                 "has not arrived yet".to_owned(),
-                "the proxy continues its order, and `mesh sites` shows the result".to_owned(),
+                Remedy::from("the proxy continues its order, and ").command("sites").then(" shows the result"),
             ),
             SiteTlsState::Failed => (
                 format!("was not issued: {}", error.unwrap_or_default()),
-                format!(
-                    "check that the name leads to port 443 of this proxy, or through a CDN to port 80, then run `mesh certs retry {}`",
-                    shell_word(site)
-                ),
+                Remedy::from("check that the name leads to port 443 of this proxy, or through a CDN to port 80, then run ").command_with("certs retry", &[&site]),
             ),
             SiteTlsState::Missing | SiteTlsState::Expired => (
                 "is missing or has expired".to_owned(),
-                "give the ingress a certificate that covers the name, or tls.acme".to_owned(),
+                "give the ingress a certificate that covers the name, or tls.acme".into(),
             ),
         };
         Some(Finding::warning(
@@ -338,16 +364,23 @@ fn explained(request: &ExplainRequest, subject: &str, answer: DetailedExplanatio
             .find(|it| it.step == index)
             .cloned()
             .unwrap_or_default();
-        let remedy = remedy.unwrap_or_else(|| "`mesh explain` shows each step".into());
+        let remedy = remedy.unwrap_or_else(|| {
+            Remedy::default()
+                .command("explain")
+                .then(" shows each step")
+        });
         findings.push(match state {
             StepState::Blocked if !explanation.reachable => {
                 // An agent in Kubernetes names a value of its installer instead.
                 let remedy = if facts.needs_allow_rule && !target.contains("service:") {
-                    format!("on {agent}, run `mesh setup allow {}`", shell_word(target))
+                    Remedy::from(format!("on {agent}, run "))
+                        .command_with("setup allow", &[&target])
                 } else if step == "service" {
-                    format!("on {agent}, add the service with `mesh setup allow`; or {CORRECTION}")
+                    Remedy::from(format!("on {agent}, add the service with "))
+                        .command("setup allow")
+                        .then(format!("; or {CORRECTION}"))
                 } else {
-                    format!("{remedy}; or {CORRECTION}")
+                    remedy.then(format!("; or {CORRECTION}"))
                 };
                 Finding::warning(
                     &step,
@@ -361,7 +394,9 @@ fn explained(request: &ExplainRequest, subject: &str, answer: DetailedExplanatio
                 Finding::warning(
                     &step,
                     format!("the target presents the key {pin}"),
-                    format!("if it is the right one, repeat `mesh setup site` with --replace --pin {pin}"),
+                    Remedy::from("if it is the right one, repeat ")
+                        .command("setup site")
+                        .then(format!(" with --replace --pin {pin}")),
                 )
             }
             _ if IGNORED_STEPS.contains(&&*step) => continue,
@@ -372,7 +407,11 @@ fn explained(request: &ExplainRequest, subject: &str, answer: DetailedExplanatio
     }
     if !explanation.reachable && findings.iter().all(|it| it.state == Health::Ok) {
         let found = format!("{subject} cannot be reached");
-        findings.push(Finding::warning("target", found, "use `mesh explain`"));
+        findings.push(Finding::warning(
+            "target",
+            found,
+            Remedy::from("use ").command("explain"),
+        ));
     } else if explanation.reachable && !is_udp {
         let found = format!("{} reaches {subject}", explanation.principal);
         findings.push(Finding::ok("target", found));
@@ -425,6 +464,6 @@ pub(super) async fn findings(list: &[Check], node: Option<&Running>) -> Vec<Find
     findings
 }
 
-fn unchecked(subject: &str, why: &str, remedy: &str) -> Finding {
+fn unchecked(subject: &str, why: &str, remedy: Remedy) -> Finding {
     Finding::warning("check", format!("cannot check {subject}: {why}"), remedy)
 }

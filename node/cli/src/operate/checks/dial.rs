@@ -16,6 +16,7 @@ use mesh_link::quic::endpoint::EndpointParts;
 use mesh_link::quic::{CloseReason, Connection, ConnectionError, frames, identity};
 use mesh_proto::close::CloseCode;
 use mesh_proto::name::NodeName;
+use mesh_proto::remedy::Remedy;
 use mesh_proto::transport_selection::PacketTransport;
 use mesh_proto::wire::{Answer, Open, OpenControl, Opened};
 use mesh_quic::keys::EndpointKeys;
@@ -304,33 +305,34 @@ fn network_failure(remote: SocketAddr, error: &io::Error) -> Finding {
 
 /// Explains why a connection ended before the proxy accepted it.
 fn connection_failure(remote: &Remote, error: &ConnectionError) -> Finding {
-    const COMPARE: &str = "compare `mesh certs show` of ca.pem and of the certificates on both hosts: \
-        they need the same cluster and authority (sha256), and must not be expired; compare the clocks too";
+    let compare = Remedy::from("compare ").command("certs show").then(" of ca.pem and of the certificates on both hosts: they need the same cluster and authority (sha256), and must not be expired; compare the clocks too");
     let reason = CloseReason::of(error);
     let (found, remedy) = if matches!(reason, CloseReason::Aborted(Some(_))) {
         (
             format!("this node does not trust the proxy at {remote}: {error}"),
-            COMPARE,
+            compare,
         )
     } else if reason.is_untrusted() {
         (
             format!("this node is not trusted by the proxy at {remote}: {error}"),
-            COMPARE,
+            compare,
         )
     } else if reason.is_unavailable() {
         (
             format!("the proxy at {remote} accepts no connection from this node now: {error}"),
-            "it is draining, or has reached a limit of its [quic] section: see `mesh status` and its log",
+            Remedy::from("it is draining, or has reached a limit of its [quic] section: see ")
+                .command("status")
+                .then(" and its log"),
         )
     } else if reason == CloseReason::Reset {
         (
             format!("{remote} does not recognize a connection that it just accepted"),
-            "a load balancer sends packets of one connection to several proxies: it must keep a client's address and port with one",
+            "a load balancer sends packets of one connection to several proxies: it must keep a client's address and port with one".into(),
         )
     } else {
         (
             format!("the connection to {remote} failed: {error}"),
-            "read the log of the proxy, and check that the address belongs to a proxy",
+            "read the log of the proxy, and check that the address belongs to a proxy".into(),
         )
     };
     if reason.is_unavailable() {
@@ -340,6 +342,6 @@ fn connection_failure(remote: &Remote, error: &ConnectionError) -> Finding {
     }
 }
 
-fn failure(found: String, remedy: impl Into<String>) -> Finding {
+fn failure(found: String, remedy: impl Into<Remedy>) -> Finding {
     Finding::error("proxy", found, remedy)
 }

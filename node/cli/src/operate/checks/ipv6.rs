@@ -6,6 +6,7 @@ use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use futures_util::StreamExt as _;
 use futures_util::stream;
 use mesh_config::{IngressConfig, IngressProtocol, ListenRange, NodeSpec, ProxyConfig};
+use mesh_proto::remedy::Remedy;
 use mesh_proto::tunnel::DialAddress;
 use tokio::time::{Instant, timeout_at};
 
@@ -159,10 +160,13 @@ fn of_nodes(listen: SocketAddr, names: &[&str]) -> Finding {
     Finding::warning(
         IPV6_CHECK,
         found(names, &format!("quic.listen ({listen})")),
-        format!(
-            "set quic.listen = \"[::]:{port}\" and restart the proxy; or repeat its `mesh setup cluster` or \
-             `mesh setup proxy` with --ipv6 --replace"
-        ),
+        Remedy::from("set ")
+            .entry("quic.listen", format!("[::]:{port}"))
+            .then(" and restart the proxy; or repeat its ")
+            .command("setup cluster")
+            .then(" or ")
+            .command("setup proxy")
+            .then(" with --ipv6 --replace"),
     )
 }
 
@@ -171,18 +175,17 @@ fn of_ingress(ingress: &IngressConfig, names: &[&str]) -> Finding {
     let mut both = range;
     both.first.set_ip(Ipv6Addr::UNSPECIFIED.into());
     let then = if matches!(ingress.protocol, IngressProtocol::Sites { .. }) {
-        ""
+        Remedy::default()
     } else {
-        ", and `mesh setup port` with --replace"
+        Remedy::from(", and ")
+            .command("setup port")
+            .then(" with --replace")
     };
     Finding::warning(
         IPV6_CHECK,
         found(names, &format!("the ingress {range}")),
-        format!(
-            "set its listen to \"{}\", and add ingress:{both} to its grants; or, on the host where you make changes, \
-             repeat `mesh setup cluster` with --ipv6 --replace{then}; then restart each proxy",
-            both.without_protocol()
-        ),
+        Remedy::from(format!("set its listen to \"{}\", and add ingress:{both} to its grants; or, on the host where you make changes, \
+             repeat ", both.without_protocol())).command("setup cluster").then(" with --ipv6 --replace").then(then).then("; then restart each proxy"),
     )
 }
 

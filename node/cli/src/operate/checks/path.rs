@@ -11,6 +11,7 @@ use mesh_link::connect::{AddressUse, ClientRole, Remote};
 use mesh_os::host::ADVICE;
 use mesh_os::net::PROBES_MTU;
 use mesh_proto::name::NodeName;
+use mesh_proto::remedy::Remedy;
 use mesh_proto::transport_selection::PacketTransport;
 use tokio::time::Instant;
 
@@ -330,7 +331,7 @@ pub(super) async fn check_self(prober: &Prober, proxy: &ProxyConfig) -> OwnProxy
                 Err(error) => Finding::warning(
                     "listen",
                     format!("cannot reach {key} from this host: {}", error.found),
-                    "run `mesh doctor` with an agent's config on another host; if that fails too, correct the key or the firewall",
+                    Remedy::from("run ").command("doctor").then(" with an agent's config on another host; if that fails too, correct the key or the firewall"),
                 ),
             }
         });

@@ -90,6 +90,6 @@ mod tests {
     fn remedy_adds_bbr_to_the_allowed_controllers() {
         assert_eq!(missing_bbr("reno bbr\n"), None);
         let remedy = missing_bbr("reno dctcp\n").and_then(|finding| finding.remedy);
-        assert!(remedy.is_some_and(|remedy| remedy.ends_with("=\"reno dctcp bbr\"")));
+        assert!(remedy.is_some_and(|remedy| remedy.to_string().ends_with("=\"reno dctcp bbr\"")));
     }
 }

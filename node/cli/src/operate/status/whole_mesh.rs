@@ -29,7 +29,7 @@ pub(super) fn text(mesh: &MeshStatus, has_only_problems: bool) -> String {
             "  at {}: {}\n    -> {}",
             names(&entry.proxies, coverage),
             indented(&entry.problem.what, 4),
-            indented(&entry.problem.remedy, 7)
+            indented(&entry.problem.remedy.to_string(), 7)
         );
     }
     if let more @ 1.. = mesh.problems.len().saturating_sub(PROBLEMS_MAX) {

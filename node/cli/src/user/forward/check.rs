@@ -15,6 +15,7 @@ use serde::de::DeserializeOwned;
 use super::output::Printer;
 use crate::client::admin::json;
 use crate::client::connection::Notice;
+use crate::terminal::program::PROGRAM;
 
 /// The most forwards that are checked.
 const FORWARDS_MAX: usize = 64;
@@ -61,7 +62,7 @@ async fn problem(dialer: &UserDialer, range: &ForwardSpec) -> Option<String> {
     let request = Request::get(format!("/api/v1/routes/{agent}"));
     let route: Route = query(dialer, request, Bytes::new()).await?;
     route.holders.is_empty().then(|| {
-        format!("the agent {agent} is offline or unknown, so its forwards fail until it connects, unless another of your proxies reaches it; check its name and state with `mesh agents`")
+        format!("the agent {agent} is offline or unknown, so its forwards fail until it connects, unless another of your proxies reaches it; check its name and state with `{PROGRAM} agents`")
     })
 }
 

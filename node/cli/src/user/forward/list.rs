@@ -73,7 +73,7 @@ impl ForwardList {
         let text = match read_text_or_pipe(path, FILE_BYTES_MAX) {
             Ok(text) => text,
             Err(Unreadable { what, remedy }) => {
-                let remedy = remedy.unwrap_or("check the path and its permissions");
+                let remedy = remedy.unwrap_or_else(|| "check the path and its permissions".into());
                 self.errors.push(format!("--file {name}: {what}; {remedy}"));
                 return;
             }

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use mesh_io::clock::whole_ms;
 use mesh_io::escape;
-use mesh_proto::diagnosis::received;
 use mesh_proto::target::{IpProtocol, TOTAL_PORTS_MAX};
 use mesh_proto::transport_selection::PacketTransport;
 use mesh_user::spec::{ForwardSpec, Local};
@@ -18,7 +17,6 @@ use serde_json::{Value, json};
 use crate::client::connection::Notice;
 use crate::terminal::error::CliError;
 use crate::terminal::print::for_terminal;
-use crate::terminal::program::as_typed;
 
 /// The most lines that are queued; further ones are dropped, because a stopped terminal or a program
 /// that does not read must not block the connections. At the start, each forward may have two lines.
@@ -93,8 +91,7 @@ fn write(lines: &Receiver<Line>) {
         let _ = match line {
             Line::Out(text) => writeln!(io::stdout().lock(), "{}", escape::output(&text)),
             Line::Error(text) => {
-                let text = received::to_lines(&text);
-                let text = format!("{}\n", escape::output(&as_typed(&text)));
+                let text = format!("{}\n", escape::output(&text));
                 io::stderr().write_all(for_terminal(text).as_bytes())
             }
         };

@@ -23,6 +23,7 @@ use crate::process::sources::{parse_allow_rules, warn_of_allow_rule};
 use crate::terminal::error::{CliError, failed};
 use crate::terminal::print::{print, remark};
 use crate::terminal::private_output::keep_private;
+use crate::terminal::program::PROGRAM;
 
 /// The name of the agent's Secret without --secret, as in `secret.yaml`.
 const SECRET: &str = "mesh-agent";
@@ -80,8 +81,7 @@ pub(super) fn run(args: &InstallArgs) -> Result<(), CliError> {
     let enrols = credentials
         .as_ref()
         .is_some_and(|credentials| credentials.enrolment().is_some());
-    args.check(enrols)
-        .map_err(|why| CliError::Usage(why.into()))?;
+    args.check(enrols).map_err(CliError::Usage)?;
     let secret = match file.filter(|_| args.secret.is_none()) {
         Some(file) => {
             keep_private("add | kubectl apply -f -", "choose a file that you own")?;
@@ -129,7 +129,7 @@ fn read_join(path: &Path) -> Result<(JoinFile, Credentials), CliError> {
     if credentials.identity().kind != Kind::Agent || credentials.terms().enrolled_by.is_some() {
         let identity = credentials.identity();
         return Err(usage(format!(
-            "{identity} cannot be installed: use a file of `mesh certs bundle agent` or `mesh certs bundle enrol`"
+            "{identity} cannot be installed: use a file of `{PROGRAM} certs bundle agent` or `{PROGRAM} certs bundle enrol`"
         )));
     }
     Ok((file, credentials))
@@ -156,25 +156,25 @@ impl InstallArgs {
         self.secret.as_deref().unwrap_or(SECRET)
     }
 
-    fn check(&self, enrols: bool) -> Result<(), &'static str> {
+    fn check(&self, enrols: bool) -> Result<(), String> {
         if self.develop.contains(&self.namespace) {
             return Err(
-                "--develop names the agent's own namespace, whose Secret is its identity: choose another --namespace",
+                "--develop names the agent's own namespace, whose Secret is its identity: choose another --namespace".into(),
             );
         }
         // Its Pod Security label, and its deletion with the manifests, would affect other workloads.
         if self.namespace.as_str() == "default" || self.namespace.as_str().starts_with("kube-") {
-            return Err("--namespace must be one for the agent alone, such as mesh-agent");
+            return Err("--namespace must be one for the agent alone, such as mesh-agent".into());
         }
         if enrols && (self.access.is_some() || !self.develop.is_empty()) {
-            return Err(
-                "kubectl and sessions need one agent with a fixed name: use a file of `mesh certs bundle agent`, in a second --namespace",
-            );
+            return Err(format!(
+                "kubectl and sessions need one agent with a fixed name: use a file of `{PROGRAM} certs bundle agent`, in a second --namespace"
+            ));
         }
         if !enrols && self.replicas > 1 {
-            return Err(
-                "--replicas: only one pod of a named agent would get the requests; pass a file of `mesh certs bundle enrol` as --join",
-            );
+            return Err(format!(
+                "--replicas: only one pod of a named agent would get the requests; pass a file of `{PROGRAM} certs bundle enrol` as --join"
+            ));
         }
         Ok(())
     }

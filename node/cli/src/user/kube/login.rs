@@ -33,6 +33,7 @@ use crate::client::identity::{Logins, UserIdentity};
 use crate::process::runtime::block_on;
 use crate::terminal::error::CliError;
 use crate::terminal::print::{print, remark};
+use crate::terminal::program::PROGRAM;
 
 /// The time limit for the answer of the API server.
 const API_TIMEOUT: Duration = Duration::from_secs(30);
@@ -176,7 +177,7 @@ pub(crate) async fn check_access(client: &UserClient, agent: &NodeName) -> Resul
     };
     let stream = client.dialer().dial(&request, None).await.map_err(|error| {
         if matches!(error, DialError::Refused { reason: Reason::BadTarget, .. }) {
-            format!("the agent {agent} does not offer service:{SERVICE}: use the Helm value agent.access.enabled or the option --access of `mesh kube install`, or add [[kubernetes.access]] to its config, which needs version 0.2 or later")
+            format!("the agent {agent} does not offer service:{SERVICE}: use the Helm value agent.access.enabled or the option --access of `{PROGRAM} kube install`, or add [[kubernetes.access]] to its config, which needs version 0.2 or later")
         } else {
             error.to_string()
         }
@@ -194,7 +195,7 @@ pub(crate) async fn check_access(client: &UserClient, agent: &NodeName) -> Resul
     let body: Value = serde_json::from_slice(&body).unwrap_or_default();
     Err(match body["message"].as_str() {
         Some(message) if message.contains("cannot impersonate") => format!(
-            "{message}: permit it in the ClusterRole of the agent {agent}, as `mesh kube install --access` and the Helm value agent.access.enabled do"
+            "{message}: permit it in the ClusterRole of the agent {agent}, as `{PROGRAM} kube install --access` and the Helm value agent.access.enabled do"
         ),
         Some(message) => format!("{message} (status {})", status.as_u16()),
         None => format!("the Kubernetes API of {agent} answered {status}"),

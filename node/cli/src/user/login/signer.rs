@@ -36,6 +36,7 @@ use crate::client::identity::Logins;
 use crate::process::sources::variables;
 use crate::terminal::error::{CliError, failed};
 use crate::terminal::print::remark;
+use crate::terminal::program::PROGRAM;
 
 const PIN_REMEDY: &str = "add --ca sha256:HEX, which `mesh setup sso` prints for the operator";
 
@@ -104,7 +105,7 @@ impl Signer {
             && !known.contains(&cluster)
         {
             return Err(CliError::Failed(format!(
-                "{address} now claims the cluster {cluster} instead of {first}: if the operator confirms that, remove the stored login with `mesh logout`, and log in again"
+                "{address} now claims the cluster {cluster} instead of {first}: if the operator confirms that, remove the stored login with `{PROGRAM} logout`, and log in again"
             )));
         }
         let stored = logins.of(&cluster).and_then(|login| login.read().ok());
@@ -238,7 +239,7 @@ impl Signer {
         let remedy = match clock_remedy(rejected) {
             Some(remedy) => remedy,
             None if self.stored_ca.is_some() => format!(
-                "it does not match the CA of the stored login, or --ca. If the operator confirms a new CA, run `mesh logout {cluster}`, and log in again"
+                "it does not match the CA of the stored login, or --ca. If the operator confirms a new CA, run `{PROGRAM} logout {cluster}`, and log in again"
             ),
             None => "ask the operator for the address, and for the value of --ca".to_owned(),
         };

@@ -19,7 +19,7 @@ use crate::client::identity::{self, Login, Logins, SsoOptions};
 use crate::terminal::error::{CliError, failed};
 use crate::terminal::input::read_input;
 use crate::terminal::print::remark;
-use crate::terminal::program::as_typed;
+use crate::terminal::program::PROGRAM;
 
 /// The longest token. The rest of a request is for the key.
 const TOKEN_BYTES_MAX: usize = BODY_BYTES_MAX / 2;
@@ -116,7 +116,7 @@ impl<'a> SsoLogin<'a> {
                     format_utc(credentials.not_after())
                 ),
             )),
-            Err(error) => Err(as_typed(&error.to_string()).into_owned()),
+            Err(error) => Err(error.to_string()),
         };
         browser.end(outcome).await;
         if result.is_err() && !args.switch_account {
@@ -231,7 +231,7 @@ impl<'a> SsoLogin<'a> {
         match login.sso_options() {
             Some(known) if known.address != self.options.address && !address.is_within(cluster) => {
                 remark(&format!(
-                    "note: `mesh login` continues to use {}, because {address} is not within the cluster's domain; to change that, run `mesh logout {cluster}` first\n",
+                    "note: `{PROGRAM} login` continues to use {}, because {address} is not within the cluster's domain; to change that, run `{PROGRAM} logout {cluster}` first\n",
                     known.address
                 ));
                 known
@@ -245,9 +245,9 @@ impl<'a> SsoLogin<'a> {
 fn remembered(logins: &Logins, has_token: bool) -> Result<SsoOptions, CliError> {
     let login = logins.current()?;
     let Some((options, login)) = login.and_then(|login| Some((login.sso_options()?, login))) else {
-        return Err(CliError::Usage(
-            "no login by single sign-on is selected: run `mesh login ADDRESS` or `mesh login FILE`, or see `mesh login --list`".into(),
-        ));
+        return Err(CliError::Usage(format!(
+            "no login by single sign-on is selected: run `{PROGRAM} login ADDRESS` or `{PROGRAM} login FILE`, or see `{PROGRAM} login --list`"
+        )));
     };
     let stored = login.read().ok();
     let end = stored.as_ref().and_then(|(_, stored)| LoginEnd::of(stored));
@@ -265,7 +265,7 @@ fn remembered(logins: &Logins, has_token: bool) -> Result<SsoOptions, CliError> 
 fn check_replaceable(login: &Login) -> Result<(), CliError> {
     match read_valid(login).filter(|(_, stored)| !stored.terms().is_sso) {
         Some((_, stored)) => Err(CliError::Usage(format!(
-            "already logged in to {cluster} as {}, with a key whose only copy may be {}: copy that file if you still need it (--identity accepts the copy), and run `mesh logout {cluster}` first",
+            "already logged in to {cluster} as {}, with a key whose only copy may be {}: copy that file if you still need it (--identity accepts the copy), and run `{PROGRAM} logout {cluster}` first",
             stored.identity().name,
             login.path().display(),
             cluster = login.cluster

@@ -10,7 +10,6 @@ use super::site::foreign;
 use super::{LoginArgs, device};
 use crate::terminal::error::{CliError, failed};
 use crate::terminal::print::print;
-use crate::terminal::program::as_typed;
 
 pub(super) async fn run(
     signer: &Signer,
@@ -60,7 +59,7 @@ async fn in_browser(signer: &Signer, args: &LoginArgs) -> Result<Tested, CliErro
             "The test has ended",
             "The terminal shows its result.".into(),
         )),
-        Err(error) => Err(as_typed(&error.to_string()).into_owned()),
+        Err(error) => Err(error.to_string()),
     };
     browser.end(outcome).await;
     result

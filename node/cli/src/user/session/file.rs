@@ -20,6 +20,7 @@ use super::SessionOptions;
 use super::start::StartVerbArgs;
 use crate::client::identity;
 use crate::terminal::error::CliError;
+use crate::terminal::program::PROGRAM;
 
 pub(super) const NAME: &str = "mesh-session.toml";
 
@@ -107,7 +108,9 @@ impl SessionFile {
             format!(
                 "{NAME} {}: {}",
                 error.what,
-                error.remedy.unwrap_or("correct it, or name a workload")
+                error
+                    .remedy
+                    .unwrap_or_else(|| "correct it, or name a workload".into())
             )
         })?;
         let mut entries =
@@ -257,7 +260,7 @@ fn describe(error: &clap::Error) -> String {
             .into();
     }
     error.source().map_or_else(
-        || "invalid value: see `mesh session start --help`".into(),
+        || format!("invalid value: see `{PROGRAM} session start --help`"),
         ToString::to_string,
     )
 }

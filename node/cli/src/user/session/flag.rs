@@ -8,6 +8,7 @@ use serde_json::json;
 
 use super::{SessionOptions, manage, target};
 use crate::terminal::print::{print, remark, render};
+use crate::terminal::program::PROGRAM;
 
 #[derive(Debug, Args)]
 pub(super) struct FlagArgs {
@@ -30,7 +31,7 @@ pub(super) async fn run(args: &FlagArgs, options: &SessionOptions) -> Result<()>
         if state.info.has_identity(&credentials) && state.info.flag != flag {
             let id = state.info.id;
             remark(&format!(
-                "warning: session {id} still uses a previous flag: run `mesh session close {id}`, and start it again\n"
+                "warning: session {id} still uses a previous flag: run `{PROGRAM} session close {id}`, and start it again\n"
             ));
         }
     }

@@ -14,6 +14,7 @@ use super::messages::intercept_text;
 use super::{SessionOptions, manage, target};
 use crate::terminal::error::CliError;
 use crate::terminal::print::{print, render};
+use crate::terminal::program::PROGRAM;
 
 #[derive(Debug, Args)]
 pub(super) struct InterceptArgs {
@@ -169,7 +170,7 @@ async fn change(
 
 fn stopped_text(stopped: &[InterceptInfo]) -> String {
     if stopped.is_empty() {
-        return "nothing to stop: see `mesh session list`\n".into();
+        return format!("nothing to stop: see `{PROGRAM} session list`\n");
     }
     stopped
         .iter()
@@ -194,7 +195,7 @@ pub(super) async fn select(
             .map(|(_, state)| state.info.id.as_str())
             .collect();
         bail!(CliError::Usage(format!(
-            "several sessions are running ({}): select one with --session; see `mesh session list`",
+            "several sessions are running ({}): select one with --session; see `{PROGRAM} session list`",
             ids.join(", ")
         )));
     }
@@ -203,9 +204,9 @@ pub(super) async fn select(
     }
     match (sessions.pop(), id) {
         (Some((directory, state)), _) => Ok((directory, state.info)),
-        (None, Some(id)) => bail!("session {id} is not running: see `mesh session list`"),
+        (None, Some(id)) => bail!("session {id} is not running: see `{PROGRAM} session list`"),
         (None, None) => {
-            bail!("no session is running: start one with `mesh session start AGENT/WORKLOAD`")
+            bail!("no session is running: start one with `{PROGRAM} session start AGENT/WORKLOAD`")
         }
     }
 }

@@ -17,6 +17,7 @@ use tokio::time::Instant;
 use super::messages::traffic_text;
 use crate::terminal::error::CliError;
 use crate::terminal::print::{print, remark, render};
+use crate::terminal::program::PROGRAM;
 use crate::terminal::table::table;
 
 /// The longest wait until a closed session has ended, and the interval of the checks.
@@ -122,7 +123,7 @@ pub(super) async fn close(args: &CloseArgs, json: bool) -> Result<()> {
     let ids: Vec<_> = directories.iter().map(|path| id_of(path)).collect();
     if ids.len() > 1 && !args.all {
         bail!(CliError::Usage(format!(
-            "several sessions are running ({}): name one, or add --all; see `mesh session list`",
+            "several sessions are running ({}): name one, or add --all; see `{PROGRAM} session list`",
             ids.join(", ")
         )));
     }

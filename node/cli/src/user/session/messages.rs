@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use mesh_proto::diagnosis::received;
 use mesh_session::control::{SessionInfo, SessionState};
 use mesh_session::holds::{HoldEvent, HoldSender};
 use mesh_session::intercept::{InterceptInfo, InterceptKind};
@@ -12,6 +11,7 @@ use serde_json::{Value, json};
 use super::summary::{LISTED_MAX, Summaries, Summary, withheld_lines};
 use crate::client::connection::Notice;
 use crate::terminal::output;
+use crate::terminal::program::PROGRAM;
 use crate::user::forward::output::{Printer, describe};
 
 /// Prints without blocking, so that a stopped terminal does not stop the traffic.
@@ -42,7 +42,7 @@ impl Messages {
         let address_width = if has_udp { 22 } else { 18 };
         for (index, service) in info.services.iter().enumerate() {
             if index == LISTED_MAX && !lists_all {
-                text += "\n  … `mesh session list --json` shows all";
+                text += &format!("\n  … `{PROGRAM} session list --json` shows all");
                 break;
             }
             let local = if lists_all && service.is_udp {
@@ -165,7 +165,7 @@ impl Messages {
             Self::Stdout(printer, _) => printer.line(is_problem, text.to_owned(), object),
             Self::Background(_) => {}
             Self::Stderr { json: true } => output::write(&format!("{object}\n")),
-            Self::Stderr { json: false } => output::write(&(received::to_lines(text) + "\n")),
+            Self::Stderr { json: false } => output::write(&format!("{text}\n")),
         }
     }
 }
@@ -229,7 +229,9 @@ pub(super) fn intercept_text(intercept: &InterceptInfo, session: &SessionInfo) -
         _ => text += &format!("\n  at {}", agents.join(", ")),
     }
     if intercept.has_taps {
-        text += "\n  kubectl port-forward and the pod's own containers bypass it: test it with `mesh session exec` and the Service's name";
+        text += &format!(
+            "\n  kubectl port-forward and the pod's own containers bypass it: test it with `{PROGRAM} session exec` and the Service's name"
+        );
     }
     if *earlier_connections > 0 {
         text += &format!(

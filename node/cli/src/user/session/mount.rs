@@ -13,6 +13,7 @@ use serde_json::json;
 use super::SessionOptions;
 use super::intercept::{ChangeOptions, select};
 use crate::terminal::print::{print, render};
+use crate::terminal::program::PROGRAM;
 
 #[derive(Debug, Args)]
 pub(super) struct MountArgs {
@@ -40,7 +41,7 @@ pub(super) async fn run(args: &MountArgs, options: &SessionOptions) -> Result<()
         let mut stopped = before.volumes;
         stopped.retain(|volume| volume.outside && volume.name == *name && volume.path == path);
         let text = if stopped.is_empty() {
-            "nothing to stop: see `mesh session list`\n".into()
+            format!("nothing to stop: see `{PROGRAM} session list`\n")
         } else {
             send(ControlRequest::Unmount(path.clone())).await?;
             format!("unmounted {}\n", path.display())

@@ -21,6 +21,7 @@ use super::messages::Messages;
 use super::summary::Summaries;
 use super::target::{ContainerOption, MeshClient, WorkloadRef};
 use crate::terminal::error::CliError;
+use crate::terminal::program::PROGRAM;
 use crate::user::forward::output::Output;
 use crate::user::kube::login::check_access;
 
@@ -120,7 +121,7 @@ pub(super) async fn run(mut args: StartVerbArgs, mut options: SessionOptions) ->
     if let Some((_, state)) = workload.running(options).await? {
         let id = state.info.id;
         bail!(
-            "session {id} already runs this workload: use `mesh session exec`, or `mesh session close {id}`"
+            "session {id} already runs this workload: use `{PROGRAM} session exec`, or `{PROGRAM} session close {id}`"
         );
     }
     super::manage::wait_for_ending().await?;

@@ -25,6 +25,7 @@ use super::{SessionOptions, manage};
 use crate::client::connection;
 use crate::client::identity::{LoginRenewal, Logins, UserIdentity};
 use crate::terminal::error::CliError;
+use crate::terminal::program::PROGRAM;
 
 /// The most agents that are suggested for a workload.
 const SUGGESTIONS_MAX: usize = 16;
@@ -184,10 +185,9 @@ impl MeshClient {
             .await?
             .into_iter()
             .next();
-        Ok(self
-            .api(first.with_context(|| {
-                format!("no connected agent matches {name}: see `mesh agents`")
-            })?))
+        Ok(self.api(first.with_context(|| {
+            format!("no connected agent matches {name}: see `{PROGRAM} agents`")
+        })?))
     }
 
     /// Returns the agent part of a workload, if it can match several agents.

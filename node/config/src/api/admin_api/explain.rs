@@ -1,6 +1,7 @@
 //! The types of `POST /api/v1/explain`, which checks each step of a dial, and of `POST /api/v1/access`.
 
 use mesh_proto::labels;
+use mesh_proto::remedy::Remedy;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -110,7 +111,8 @@ pub struct Step {
     pub found: String,
     /// What to do, if there is a problem.
     #[serde(skip_serializing_if = "Option::is_none", default)]
-    pub remedy: Option<String>,
+    #[schema(value_type = Option<String>)]
+    pub remedy: Option<Remedy>,
     /// For a connection, its round-trip time; for the target, the duration of the dial; for `time`, the mean time of a request.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub seconds: Option<f64>,

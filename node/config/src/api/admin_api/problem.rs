@@ -1,5 +1,6 @@
 //! Problems of a node or its mesh, with their remedies.
 
+use mesh_proto::remedy::Remedy;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -17,7 +18,8 @@ pub struct Problem {
     /// The description of the problem.
     pub what: String,
     /// What to do.
-    pub remedy: String,
+    #[schema(value_type = String)]
+    pub remedy: Remedy,
     /// The name of a kind that a later version has added.
     #[serde(skip)]
     other_kind: Option<String>,
@@ -25,17 +27,17 @@ pub struct Problem {
 
 impl Problem {
     #[doc(hidden)]
-    pub fn new(kind: ProblemKind, what: String, remedy: String) -> Self {
+    pub fn new(kind: ProblemKind, what: String, remedy: impl Into<Remedy>) -> Self {
         Self {
             kind,
             what,
-            remedy,
+            remedy: remedy.into(),
             other_kind: None,
         }
     }
 
     /// Creates a problem whose kind may be one of a later version.
-    fn named(name: &str, what: String, remedy: String) -> Self {
+    fn named(name: &str, what: String, remedy: Remedy) -> Self {
         let kind = ProblemKind::ALL.iter().find(|kind| kind.as_str() == name);
         Self {
             kind: kind.copied().unwrap_or(ProblemKind::Other),
@@ -62,7 +64,7 @@ impl Problem {
 struct ProblemJson {
     kind: Option<String>,
     what: String,
-    remedy: String,
+    remedy: Remedy,
 }
 
 impl From<ProblemJson> for Problem {

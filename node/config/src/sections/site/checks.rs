@@ -1,5 +1,7 @@
 //! The keys of a site that exclude or need each other.
 
+use mesh_proto::remedy::Remedy;
+
 use super::{SiteScheme, SiteSection, Templated};
 use crate::checker::Checker;
 use crate::key::full_key;
@@ -12,7 +14,7 @@ impl SiteSection {
             if self.scheme == Some(SiteScheme::Http) && check.is_set(&key) {
                 check.error(
                     &key,
-                    "is only for scheme = \"https\"",
+                    Remedy::from("is only for ").entry("scheme", "https"),
                     "add that scheme, or remove this key",
                 );
             }
@@ -35,12 +37,14 @@ impl SiteSection {
                     "client_requests_per_second",
                     "client_requests_burst",
                 ],
-                "cannot be used with scheme = \"passthrough\", because TLS is not decrypted",
+                Remedy::from("cannot be used with ")
+                    .entry("scheme", "passthrough")
+                    .then(", because TLS is not decrypted"),
                 "remove it",
             ),
             Some(SiteScheme::Http | SiteScheme::Https) => (
                 &["send_proxy"],
-                "is only for scheme = \"passthrough\"",
+                Remedy::from("is only for ").entry("scheme", "passthrough"),
                 SEND_PROXY_REMEDY,
             ),
             None => return,
@@ -52,7 +56,7 @@ impl SiteSection {
                 .written(&key)
                 .is_some_and(|value| *name != "path" || value != "/")
             {
-                check.error(&key, what, remedy);
+                check.error(&key, &what, remedy);
             }
         }
     }

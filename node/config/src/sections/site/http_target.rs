@@ -1,6 +1,7 @@
 //! `http_target`: plain HTTP for the name of a passthrough site.
 
 use mesh_proto::Target;
+use mesh_proto::remedy::Remedy;
 use mesh_proto::site::NameMatch;
 
 use super::{Backend, IngressConfig, Site, SiteScheme, SiteSection, Templated};
@@ -37,7 +38,9 @@ impl Site {
         if self.http_target.is_some() && !ingresses.iter().any(|it| it.serves_http_target(self)) {
             check.warn(
                 &full_key(table, "http_target"),
-                "no ingress serves it: add an [[ingress]] with kind = \"sites\" and without tls, and list it if the site has ingresses",
+                Remedy::from("no ingress serves it: add an [[ingress]] with ")
+                    .entry("kind", "sites")
+                    .then(" and without tls, and list it if the site has ingresses"),
             );
         }
     }
@@ -66,13 +69,15 @@ impl SiteSection {
         let key = full_key(table, "http_target");
         let (what, remedy) = match self.scheme.filter(|_| check.is_set(&key)) {
             Some(SiteScheme::Http | SiteScheme::Https) => (
-                "is only for scheme = \"passthrough\"",
-                "remove it: target receives all requests of this site",
+                Remedy::from("is only for ").entry("scheme", "passthrough"),
+                "remove it: target receives all requests of this site".into(),
             ),
             // An ingress that redirects needs neither `auth` nor `open`, so a site must not inherit its access.
             Some(SiteScheme::Passthrough) if self.open == Some(false) => (
-                "is served without authentication, also by ingresses with redirect",
-                "write open = true in this site if any client may use it",
+                "is served without authentication, also by ingresses with redirect".into(),
+                Remedy::from("write ")
+                    .entry("open", true)
+                    .then(" in this site if any client may use it"),
             ),
             Some(SiteScheme::Passthrough) | None => return,
         };

@@ -2,6 +2,8 @@
 
 use std::net::SocketAddr;
 
+use mesh_proto::remedy::Remedy;
+
 use super::{IngressConfig, Site};
 use crate::api::workload::names::is_localhost;
 use crate::checker::Checker;
@@ -40,7 +42,9 @@ impl SiteIngresses {
             check.error(
                 &full_key(table, "ingresses"),
                 format!("no ingress serves sites at {unknown}"),
-                "copy the listen of an [[ingress]] with kind = \"sites\" and without redirect",
+                Remedy::from("copy the listen of an [[ingress]] with ")
+                    .entry("kind", "sites")
+                    .then(" and without redirect"),
             );
         }
         Self::Named(named)

@@ -1,6 +1,7 @@
 //! `acme_on_demand`: a certificate for each single name of a wildcard site.
 
 use mesh_proto::Target;
+use mesh_proto::remedy::Remedy;
 
 use super::{
     AgentSelector, IngressConfig, KnownClusters, Site, SiteScheme, SiteSection, Templated,
@@ -47,20 +48,29 @@ impl SiteSection {
         };
         let (what, remedy) = match (agent, target) {
             _ if self.scheme == Some(SiteScheme::Passthrough) => (
-                "cannot be used with scheme = \"passthrough\", whose target has its own certificates",
-                "remove it",
+                Remedy::from("cannot be used with ")
+                    .entry("scheme", "passthrough")
+                    .then(", whose target has its own certificates"),
+                "remove it".into(),
             ),
             (Templated::Fixed(_), Templated::Fixed(_)) => (
-                "needs \"{}\" in agent or target, so that agents decide which names exist",
-                "write agent = \"{}\" or target = \"service:{}\", or add a [[site]] for each name",
+                "needs \"{}\" in agent or target, so that agents decide which names exist".into(),
+                Remedy::from("write ")
+                    .entry("agent", "{}")
+                    .then(" or ")
+                    .entry("target", "service:{}")
+                    .then(", or add a [[site]] for each name"),
             ),
             (_, Templated::Fixed(target)) if !matches!(target, Target::Service(_)) => (
-                "needs a service as its target, because agents announce only services",
-                "write target = \"service:NAME\", and add that service to the agents",
+                "needs a service as its target, because agents announce only services".into(),
+                Remedy::from("write ")
+                    .entry("target", "service:NAME")
+                    .then(", and add that service to the agents"),
             ),
             _ if is_remote => (
-                "needs agents of this cluster, because others do not announce their services here",
-                "add a [[site]] for each name, or use a wildcard certificate from a file",
+                "needs agents of this cluster, because others do not announce their services here"
+                    .into(),
+                "add a [[site]] for each name, or use a wildcard certificate from a file".into(),
             ),
             _ => return,
         };

@@ -74,7 +74,7 @@ impl OrderManager {
         problems.extend(self.files.error.iter().map(|error| Problem::new(
             ProblemKind::StateDir,
             format!("the state of ACME cannot be stored: {error}"),
-            "make the directory writable before the next restart; the proxy retries every minute".into(),
+            "make the directory writable before the next restart; the proxy retries every minute",
         )));
         problems
     }

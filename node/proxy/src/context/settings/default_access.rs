@@ -30,6 +30,6 @@ impl DefaultAccess {
 
     pub(crate) fn problem(&self) -> Option<Problem> {
         let has_returned = self.0.load(Ordering::Relaxed);
-        has_returned.then(|| Problem::new(ProblemKind::DefaultAccess, WHAT.into(), REMEDY.into()))
+        has_returned.then(|| Problem::new(ProblemKind::DefaultAccess, WHAT.into(), REMEDY))
     }
 }

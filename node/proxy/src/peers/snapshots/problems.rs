@@ -127,7 +127,7 @@ impl Snapshots {
         Some(Problem::new(
             ProblemKind::SharedConfig,
             format!("followers are not connected, so removed access may still work there: {lost}"),
-            "start them, or repair their connection to this proxy; if you have retired one, forget it, as in `mesh peers forget proxy-2`".into(),
+            "start them, or repair their connection to this proxy; if you have retired one, forget it, as in `mesh peers forget proxy-2`",
         ))
     }
 

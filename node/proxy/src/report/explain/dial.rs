@@ -173,7 +173,7 @@ impl ProxyReporter {
                 "check there that a tunnel to this cluster is connected (`mesh tunnel ls`), and read the log of its proxies".to_owned(),
             ),
         };
-        steps.add("route", StepState::Blocked, found, Some(remedy));
+        steps.add("route", StepState::Blocked, found, Some(remedy.into()));
     }
 
     /// Describes an agent that is connected to no proxy, with the remedy.

@@ -6,6 +6,7 @@ use mesh_config::{SsoAuth, SsoEntry};
 use mesh_link::observe::problems::listed;
 use mesh_proto::actor::Actor;
 use mesh_proto::principal::Principal;
+use mesh_proto::remedy::Remedy;
 
 use crate::report::ProxyReporter;
 use crate::report::sso::as_visitor;
@@ -32,7 +33,7 @@ impl ProxyReporter {
             }
             (Principal::Ingress(_), None) => {
                 let found = format!("visitors must log in, and the site admits {people}");
-                steps.add(STEP, StepState::Warning, found, Some(as_person));
+                steps.add(STEP, StepState::Warning, found, Some(as_person.into()));
                 return Some(actor.clone());
             }
             (Principal::Token(name), None) => {
@@ -58,7 +59,7 @@ impl ProxyReporter {
                 format!("{as_person}, or only the path with --as {ingress}"),
             ),
         };
-        steps.add(STEP, StepState::Blocked, found, Some(remedy));
+        steps.add(STEP, StepState::Blocked, found, Some(remedy.into()));
         None
     }
 
@@ -89,17 +90,16 @@ impl ProxyReporter {
                 STEP,
                 StepState::Blocked,
                 format!("the site admits {people}, but not {who}"),
-                Some(remedy),
+                Some(remedy.into()),
             );
             return false;
         };
         let config = self.settings.config();
         let login_url = config.sites.iter().find_map(|it| it.login_url.as_ref());
         let remedy = login_url.map(|url| {
-            format!(
-                "a new login also needs the signer: `mesh sites {}` shows the state of {PATH}",
-                url.host
-            )
+            Remedy::from("a new login also needs the signer: ")
+                .command_with("sites", &[&url.host])
+                .then(format!(" shows the state of {PATH}"))
         });
         steps.add(
             STEP,

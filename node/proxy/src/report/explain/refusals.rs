@@ -55,7 +55,7 @@ impl ProxyReporter {
             .filter_map(|entry| describe(entry, principal, identity));
         for (text, remedy) in found.take(LISTED_MAX) {
             let found = format!("the deny list has the entry `{text}`");
-            steps.add("deny", StepState::Warning, found, Some(remedy.to_owned()));
+            steps.add("deny", StepState::Warning, found, Some(remedy.into()));
         }
     }
 }

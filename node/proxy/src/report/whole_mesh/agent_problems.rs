@@ -63,7 +63,7 @@ pub(super) fn merge(parts: &[(&str, &AgentsByProblem)]) -> Vec<MeshProblem> {
         };
         let names = listed(&Vec::from_iter(agents))?;
         let what = format!("{subject} {}: {names}", description(kind));
-        let problem = Problem::new(ProblemKind::AgentProblems, what, remedy(kind).into());
+        let problem = Problem::new(ProblemKind::AgentProblems, what, remedy(kind));
         Some(MeshProblem { problem, proxies })
     };
     AgentProblem::ALL.into_iter().filter_map(problem).collect()

@@ -47,7 +47,7 @@ impl ProxyReporter {
         let remedy = "check that they run, and read their logs; `mesh agents` shows when and why they were lost; \
             remove a retired one with `mesh agents forget`";
         Some(MeshProblem {
-            problem: Problem::new(ProblemKind::AgentsLost, what, remedy.into()),
+            problem: Problem::new(ProblemKind::AgentsLost, what, remedy),
             proxies: vec![self.settings.name.to_string()],
         })
     }

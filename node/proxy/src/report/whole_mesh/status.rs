@@ -60,7 +60,7 @@ impl ProxyReporter {
             problems.push(Problem::new(
                 ProblemKind::Other,
                 format!("{more} more problems are not listed"),
-                "run `mesh status --scope node` at that proxy".into(),
+                "run `mesh status --scope node` at that proxy",
             ));
         }
         let found = faults::find(&self.sites.now(), &self.ports.now());
@@ -113,7 +113,7 @@ pub(super) fn merge_problems(parts: &[(&str, &StatusPart)]) -> Vec<MeshProblem> 
             let has_counts =
                 problem.is(ProblemKind::SitesFailing) || problem.is(ProblemKind::PortsFailing);
             let owner = has_counts.then_some(*proxy);
-            let key = (kind, &problem.what, &problem.remedy, owner);
+            let key = (kind, &problem.what, problem.remedy.to_string(), owner);
             let position = *positions.entry(key).or_insert(merged.len());
             match merged.get_mut(position) {
                 Some(known) => add_name(&mut known.proxies, proxy),

@@ -13,6 +13,9 @@ use parking_lot::Mutex;
 use crate::router::Refusal;
 use crate::router::search::hop::NextHop;
 
+/// The remedy for a hop that has failed without an answer.
+const SILENT: &str = "check the host at its other end and the log there: the process may hang, or the network between may be down";
+
 /// The record of one dial.
 #[derive(Debug, Default)]
 pub(crate) struct Journal(Mutex<Vec<JournalEntry>>);
@@ -43,7 +46,7 @@ impl Journal {
         let failure = refusal.filter(|refusal| !is_about_target(refusal));
         self.record(JournalEntry::NextHop {
             hop: hop.clone(),
-            failure: failure.map(|refusal| refusal.diagnosis.clone()),
+            failure: failure.map(diagnosis_of_hop),
         });
     }
 
@@ -74,4 +77,12 @@ fn is_about_target(refusal: &Refusal) -> bool {
         | Reason::Overloaded
         | Reason::Internal => false,
     }
+}
+
+fn diagnosis_of_hop(refusal: &Refusal) -> Diagnosis {
+    let mut diagnosis = refusal.diagnosis.clone();
+    if diagnosis.remedy().is_none() && matches!(refusal.reason, Reason::Lost | Reason::Timeout) {
+        diagnosis.add_clause(SILENT);
+    }
+    diagnosis
 }

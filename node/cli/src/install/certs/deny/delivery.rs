@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use crate::client::admin::{self, AdminClient, ClientError, json};
 use crate::terminal::error::{CliError, failed};
 use crate::terminal::print::{print, remark};
-use crate::terminal::program;
+use crate::terminal::program::{self, PROGRAM};
 
 pub(super) const SCOPE_PATH: &str = "/api/v1/deny";
 pub(super) const LIST_PATH: &str = "/api/v1/deny/list";
@@ -237,7 +237,7 @@ impl Delivery {
                 Some(format!("not saved at {name}: {why}"))
             }
             DenyDelivery::Pending => Some(format!(
-                "not confirmed at {name}: its list still differs after {DELIVERY_TIMEOUT:?}: `mesh status` there shows why"
+                "not confirmed at {name}: its list still differs after {DELIVERY_TIMEOUT:?}: `{PROGRAM} status` there shows why"
             )),
             DenyDelivery::Unsupported => Some(format!(
                 "not {verb} at {name}: it runs version 0.6.0 or earlier, and has not saved the change: upgrade it, or make the change in its file of tls.deny"

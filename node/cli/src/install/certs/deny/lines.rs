@@ -67,7 +67,9 @@ impl Lines {
     pub(in crate::install::certs) fn of_file(flag: &str, file: &Path) -> Result<Self, CliError> {
         let place = format!("{flag} {}", file.display());
         let text = read_text_or_pipe(file, TEXT_BYTES_MAX).map_err(|error| {
-            let remedy = error.remedy.unwrap_or("check the path and its permissions");
+            let remedy = error
+                .remedy
+                .unwrap_or_else(|| "check the path and its permissions".into());
             usage(format!("{place} {}: {remedy}", error.what))
         })?;
         Self::parse(&place, &text)

@@ -19,7 +19,8 @@ use crate::client::admin;
 use crate::install::certs::authority_dir::FoundAuthority;
 use crate::install::certs::records;
 use crate::terminal::error::{CliError, failed};
-use crate::terminal::print::{print_unrenamed, remark};
+use crate::terminal::print::{print, remark};
+use crate::terminal::program::PROGRAM;
 
 /// The most entries that a message names.
 const NAMED_MAX: usize = 5;
@@ -33,7 +34,7 @@ pub(super) fn print_list(contact: &Contact) -> Result<(), CliError> {
     let text: String = denials
         .map(|denial| line(denial, &contact.cluster))
         .collect();
-    print_unrenamed(&text)?;
+    print(&text)?;
     if text.len() as u64 > LINES_FILE_BYTES_MAX {
         remark(
             "note: this is more than a file of tls.deny may have: for such a file, remove the comments\n",
@@ -142,7 +143,7 @@ pub(super) async fn lift(
         .copied()
         .filter(|entry| !listed.contains(entry));
     let unknown = named(unknown, cluster).map(|unknown| {
-        format!("the list had no denial of {unknown}: write each entry as `mesh certs deny --list` prints it")
+        format!("the list had no denial of {unknown}: write each entry as `{PROGRAM} certs deny --list` prints it")
     });
     let identities: BTreeSet<_> = entries.iter().copied().filter_map(identity).collect();
     let is_related = |entry: &&DenyEntry| {
@@ -173,9 +174,9 @@ pub(super) async fn lift(
     }
     delivery.print()?;
     if has_line {
-        remark(
-            "note: a line in a file of tls.deny still applies at its own node: delete it there too; `mesh status` at each proxy names such lines\n",
-        );
+        remark(&format!(
+            "note: a line in a file of tls.deny still applies at its own node: delete it there too; `{PROGRAM} status` at each proxy names such lines\n"
+        ));
     }
     admin::join_errors(&delivery.failures()).map_err(CliError::Failed)
 }

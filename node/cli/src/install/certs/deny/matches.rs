@@ -6,6 +6,8 @@ use certs::Kind;
 use mesh_config::DenyEntry;
 use mesh_config::api::admin_api::DenyMatches;
 
+use crate::terminal::program::PROGRAM;
+
 /// The most identities that are printed.
 const NAMES_MAX: usize = 10;
 
@@ -45,9 +47,9 @@ fn summary(entry: &DenyEntry, all: &DenyMatches) -> String {
             DenyEntry::Serial(_) => {
                 "check the number; this command sees neither clients of ingresses nor an enrolment file without a connected agent"
             }
-            DenyEntry::EnrolledBy(_) => {
-                "compare the number with `enrolled by` in `mesh certs show` of an agent's saved file"
-            }
+            DenyEntry::EnrolledBy(_) => &format!(
+                "compare the number with `enrolled by` in `{PROGRAM} certs show` of an agent's saved file"
+            ),
         };
         format!(
             "warning: the entry matches nothing that is connected over QUIC now, and stays in force: if you expected a match, {remedy}"

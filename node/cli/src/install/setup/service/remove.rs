@@ -12,6 +12,7 @@ use super::{program, refuse_junction, secure_directory};
 use crate::daemon::service::{Service, places};
 use crate::terminal::error::{CliError, failed, usage};
 use crate::terminal::print::print;
+use crate::terminal::program::PROGRAM;
 
 #[derive(Debug, Args)]
 pub(in crate::install::setup) struct RemoveArgs {
@@ -21,12 +22,12 @@ pub(in crate::install::setup) struct RemoveArgs {
 
 pub(in crate::install::setup) fn run(args: &RemoveArgs) -> Result<(), CliError> {
     if !service::is_available() {
-        return Err(usage(
-            "`mesh setup remove` removes a service of Windows: on this system, stop the node, as with \
+        return Err(usage(format!(
+            "`{PROGRAM} setup remove` removes a service of Windows: on this system, stop the node, as with \
              `systemctl disable --now mesh@NAME` or its counterpart for OpenRC or launchd, and \
              delete its config and its state directory; to remove a site, \
-             a port or a user, add --remove to the command that has made it",
-        ));
+             a port or a user, add --remove to the command that has made it"
+        )));
     }
     if !manager::may_install() {
         return Err(failed(
@@ -44,7 +45,11 @@ pub(in crate::install::setup) fn run(args: &RemoveArgs) -> Result<(), CliError> 
         (Some(name), _) | (None, [name]) => remove(&Service::of(name)?, &names)?,
         // An earlier run has ended before this step.
         (None, []) if installed.exists() => {}
-        (None, []) => return Err(failed("this host has no service from `mesh setup agent`")),
+        (None, []) => {
+            return Err(failed(format!(
+                "this host has no service from `{PROGRAM} setup agent`"
+            )));
+        }
         (None, names) => {
             return Err(usage(format!(
                 "this host has several agents: name one of {}",

@@ -10,6 +10,7 @@ use crate::install::setup::node::{Proxy, values_in};
 use crate::install::setup::plan::Plan;
 use crate::operate::checks::Finding;
 use crate::terminal::error::{CliError, usage};
+use crate::terminal::program::PROGRAM;
 
 #[derive(Debug, Args)]
 pub(super) struct LoginArgs {
@@ -57,10 +58,10 @@ impl LoginArgs {
             (given, _) => Vec::from_iter(given.iter().map(ToString::to_string)),
         };
         let Some(url) = proxy.spec.sites.iter().find_map(|it| it.login_url.as_ref()) else {
-            return Err(usage(
+            return Err(usage(format!(
                 "websites need a client of their own at the provider, so nothing was changed: register one, and run \
-                 `mesh setup sso` with --web-client-id and --web-client-secret-file on the hosts of the signer and of this proxy",
-            ));
+                 `{PROGRAM} setup sso` with --web-client-id and --web-client-secret-file on the hosts of the signer and of this proxy"
+            )));
         };
         let owns_wildcard = self.sso_owns_wildcard || old["sso_owns_wildcard"] == true;
         if is_plain_wildcard && !owns_wildcard {

@@ -13,6 +13,7 @@ use crate::install::setup::sources;
 use crate::install::setup::templates::quoted;
 use crate::install::setup::verify::Check;
 use crate::terminal::error::{CliError, usage};
+use crate::terminal::program::{self, PROGRAM};
 
 const SITE_FILE: &str = "sso.toml";
 
@@ -75,7 +76,8 @@ impl Proxy {
         plan.staged = Some(staged.settings);
         let is_own = |warning: &Warning| warning.is_in(&site_file);
         let warnings = staged.warnings.into_iter().filter(is_own);
-        plan.notices.extend(warnings.map(|it| it.text));
+        plan.notices
+            .extend(warnings.map(|warning| warning.text.to_lines(program::invocation())));
         plan.notices.extend(self.hidden_site(site));
         plan.notices.extend(access::matching_patterns(&self.spec));
 
@@ -94,8 +96,10 @@ impl Proxy {
     }
 
     fn site_port(&self, warnings: &mut Vec<String>) -> Result<SitePort, CliError> {
-        const REMEDY: &str = "repeat `mesh setup cluster` with --email, which opens ports 80 and 443, or add an \
-                              [[ingress]] with kind = \"sites\" and tls to the shared files";
+        let remedy = format!(
+            "repeat `{PROGRAM} setup cluster` with --email, which opens ports 80 and 443, or add an \
+                              [[ingress]] with kind = \"sites\" and tls to the shared files"
+        );
         let secure = self.ingresses().filter(|it| it.has_tls());
         if let Some(port) = secure
             .map(|it| it.listen.port())
@@ -105,12 +109,12 @@ impl Proxy {
         }
         let plain = self.ingresses().next().ok_or_else(|| {
             usage(format!(
-                "people log in at an HTTPS site, but the proxy has no ingress for sites: {REMEDY}"
+                "people log in at an HTTPS site, but the proxy has no ingress for sites: {remedy}"
             ))
         })?;
         warnings.push(format!(
             "no ingress for sites has HTTPS, so each user needs the pin of the CA unless a load balancer terminates \
-             TLS: {REMEDY}"
+             TLS: {remedy}"
         ));
         Ok(SitePort::Http(plain.listen.port()))
     }

@@ -11,6 +11,7 @@ use crate::install::setup::host::Host;
 use crate::install::setup::node::find_config;
 use crate::install::setup::plan::{Content, Plan};
 use crate::terminal::error::{CliError, failed, usage};
+use crate::terminal::program::PROGRAM;
 
 pub(super) const KEY: &str = "ssh_ca_file";
 
@@ -46,7 +47,7 @@ pub(super) fn prepare<'a>(
         if configured.is_some() {
             plan.notices.push(format!(
                 "{shown} is missing, and no machine trusts a new ssh CA: restore the key from a backup, or repeat \
-                 `mesh setup ssh` with --replace on each machine"
+                 `{PROGRAM} setup ssh` with --replace on each machine"
             ));
         }
         let key = SshKey::generate().and_then(|key| key.to_text());
@@ -58,8 +59,8 @@ pub(super) fn prepare<'a>(
         );
     }
     plan.next += &format!(
-        "For ssh, save the output of `mesh certs ssh-ca --dir {}` as ssh-ca.pub, copy it to each machine, and run \
-         `mesh setup ssh ssh-ca.pub --account ACCOUNT=group:ops` there, with your account and group.\n",
+        "For ssh, save the output of `{PROGRAM} certs ssh-ca --dir {}` as ssh-ca.pub, copy it to each machine, and run \
+         `{PROGRAM} setup ssh ssh-ca.pub --account ACCOUNT=group:ops` there, with your account and group.\n",
         shell_word(&host.signer_dir)
     );
     Ok(Some(SSH_CA_FILE))

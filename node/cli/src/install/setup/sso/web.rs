@@ -14,6 +14,7 @@ use crate::install::setup::plan::{Content, Plan};
 use crate::install::setup::templates::quoted;
 use crate::terminal::error::{CliError, usage};
 use crate::terminal::input::read_input;
+use crate::terminal::program::PROGRAM;
 
 const SECRET_FILE: &str = "sso-web-client-secret";
 
@@ -115,7 +116,7 @@ impl WebArgs {
             return match proxy.spec.sites.iter().find(|it| it.sso().is_some()) {
                 Some(site) => Err(usage(format!(
                     "the site {} needs the client for websites, so nothing was changed: first remove each site for \
-                     which `mesh sites` shows sso, or protect it in another way",
+                     which `{PROGRAM} sites` shows sso, or protect it in another way",
                     site.label
                 ))),
                 None => Ok(None),
@@ -132,8 +133,8 @@ impl WebArgs {
             .or(old.as_ref().map(|it| it.port));
         let port = port.or_else(|| proxy.public_https_port()).ok_or_else(|| {
             usage(
-                "logins at websites need HTTPS, but no ingress for sites has it: repeat `mesh setup cluster` with \
-                 --email, or set trusted_proxies at the ingress if a load balancer terminates TLS",
+                format!("logins at websites need HTTPS, but no ingress for sites has it: repeat `{PROGRAM} setup cluster` with \
+                 --email, or set trusted_proxies at the ingress if a load balancer terminates TLS"),
             )
         })?;
         let url = LoginUrl {
@@ -147,7 +148,7 @@ impl WebArgs {
         }
         plan.next += &format!(
             "\nRegister this redirect address for the client for websites:\n  {url}{CALLBACK_PATH}\n\
-             Then `mesh setup site` with --sso group:NAME publishes a site for a group.\n\n"
+             Then `{PROGRAM} setup site` with --sso group:NAME publishes a site for a group.\n\n"
         );
         Ok(Some(url))
     }

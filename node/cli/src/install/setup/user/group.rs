@@ -4,6 +4,7 @@ use mesh_config::api::sso::PERSON_PREFIX;
 use mesh_proto::actor::UserAttributes;
 use mesh_proto::name::UserGroup;
 use mesh_proto::principal::Principal;
+use mesh_proto::remedy::Remedy;
 
 use super::{UserArgs, dials};
 use crate::install::setup::execute::execute;
@@ -36,7 +37,9 @@ pub(super) fn run(args: &UserArgs, group: &UserGroup, host: &Host) -> Result<(),
         plan.warnings.push(Finding::warning(
             "grant",
             format!("other grants also apply to {who}"),
-            format!("`mesh access group:{group}` names them"),
+            Remedy::default()
+                .command_with("access", &[&format!("group:{group}")])
+                .then(" names them"),
         ));
     }
     if change.remove {

@@ -20,12 +20,14 @@ use crate::operate::checks::Finding;
 use crate::process::runtime::block_on;
 use crate::terminal::error::{CliError, failed, usage};
 use crate::terminal::print::print;
+use crate::terminal::program::PROGRAM;
 
 /// A removal that fails before its first step must not look like a revocation.
 pub(super) fn with_revocation(mut error: CliError, user: &NodeName) -> CliError {
     let (CliError::Usage(text) | CliError::Failed(text)) = &mut error;
-    *text +=
-        &format!("\n{user} is not revoked yet: `mesh certs deny user:{user}` does that at once");
+    *text += &format!(
+        "\n{user} is not revoked yet: `{PROGRAM} certs deny user:{user}` does that at once"
+    );
     error
 }
 
@@ -48,7 +50,7 @@ pub(super) fn remove(
     if !proxy.file.exists() && !matches!(&denied, Some(Ok((_, true)))) {
         plan.warnings.push(Finding::warning(
             "user",
-            format!("{user} has no grant from `mesh setup user`, and no known connection"),
+            format!("{user} has no grant from `{PROGRAM} setup user`, and no known connection"),
             "check the name; its certificates are denied all the same",
         ));
     }

@@ -11,7 +11,6 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use super::caller::SSH_VERSION;
 use crate::process::runtime::single_threaded;
 use crate::terminal::error::CliError;
-use crate::terminal::program::as_typed;
 
 /// The time in which ssh must identify itself, read the reason and exit.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -34,7 +33,7 @@ pub(in crate::user::forward) fn send(error: &CliError) {
     let Ok(runtime) = single_threaded() else {
         return;
     };
-    let reason = format!("mesh: {}", as_typed(&error.to_string())).replace('\n', " ");
+    let reason = format!("mesh: {error}").replace('\n', " ");
     let reason = escape::line(&reason);
     let _ = runtime.block_on(async { tokio::time::timeout(TIMEOUT, answer(&reason)).await });
     runtime.shutdown_background();
