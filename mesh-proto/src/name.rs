@@ -155,12 +155,6 @@ impl Cluster {
 }
 
 impl AgentRef {
-    /// `<agent>.<cluster>`.
-    #[must_use]
-    pub fn qualified(agent: &NodeName, cluster: &Cluster) -> Self {
-        Self(format!("{agent}.{cluster}").into())
-    }
-
     /// The agent's name if it belongs to the cluster `own`: written as `<name>` or `<name>.<own>`.
     #[must_use]
     pub fn local_name(&self, own: &Cluster) -> Option<NodeName> {

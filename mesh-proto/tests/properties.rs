@@ -476,7 +476,7 @@ proptest! {
     #[test]
     fn plain_and_qualified_names_refer_to_the_same_agent(name in parsed::<NodeName>(LABEL), own in parsed::<Cluster>(CLUSTER)) {
         let plain = AgentRef::from(name.clone());
-        let qualified = AgentRef::qualified(&name, &own);
+        let qualified: AgentRef = format!("{name}.{own}").parse()?;
         prop_assert_eq!(plain.local_name(&own), Some(name.clone()));
         prop_assert_eq!(qualified.local_name(&own), Some(name));
         prop_assert!(!plain.is_cluster(&own) && !qualified.is_cluster(&own));

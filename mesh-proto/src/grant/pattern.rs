@@ -143,13 +143,6 @@ impl PrincipalPattern {
         self.matching_glob(principal, attributes).is_some()
     }
 
-    /// Whether this is a pattern of groups, or a set with one.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn has_groups(&self) -> bool {
-        self.groups.is_some()
-    }
-
     /// Returns the members of a set, or else this pattern.
     #[doc(hidden)]
     pub fn members(&self) -> impl Iterator<Item = Self> {

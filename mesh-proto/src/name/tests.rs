@@ -154,7 +154,7 @@ fn only_valid_agent_refs_are_accepted() {
     }
     let name: NodeName = label(63).parse().unwrap();
     let cluster: Cluster = cluster_of(CLUSTER_BYTES_MAX).parse().unwrap();
-    let qualified = AgentRef::qualified(&name, &cluster);
+    let qualified: AgentRef = format!("{name}.{cluster}").parse().unwrap();
     assert_eq!(qualified.as_str(), longest);
     assert_eq!(qualified.name_in(&cluster), Some(name.clone()));
     assert_eq!(

@@ -185,8 +185,8 @@ impl Connection {
     }
 
     /// Returns the current maximum size of a datagram in bytes, or `None` if the peer does not support datagrams.
-    #[must_use]
-    pub fn max_datagram_size(&self) -> Option<usize> {
+    #[cfg(test)]
+    pub(crate) fn max_datagram_size(&self) -> Option<usize> {
         self.state().proto.datagrams().max_size()
     }
 
