@@ -88,7 +88,7 @@ const REQUESTS: &[(&str, &str, &str, Option<&str>, u16)] = &[
         "put",
         "/api/v1/tunnels/{cluster}",
         "",
-        Some(r#"{"addresses":["10.0.0.4:7443"],"ttl_seconds":600}"#),
+        Some(r#"{"addresses":["127.0.0.4:7443"],"ttl_seconds":600}"#),
         200,
     ),
     ("get", "/api/v1/tunnels", "", None, 200),

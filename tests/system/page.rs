@@ -240,8 +240,8 @@ async fn a_fleet_is_seen_searched_and_followed() -> Result {
     // Refused requests are listed once for each reason.
     let users = proxies[0].ingress(0)?;
     for path in [
-        "/client/db-0078/http/10.0.0.7:5432/",
-        "/client/web-0001/http/10.0.0.7:80/",
+        "/client/db-0078/http/127.0.0.2:5432/",
+        "/client/web-0001/http/127.0.0.2:80/",
     ] {
         for _ in 0..3 {
             let answer = http::get(users, path).await?;
@@ -397,7 +397,7 @@ async fn narrow_page_cuts_no_text() -> Result {
     let mut browser = Browser::open(&format!("http://{admin}/"), 390, 2000).await?;
     browser.wait_for("#agent-rows", "2 of 2").await?;
     browser.wait_for("#proxies", "johannesburg").await?;
-    let path = "/client/customer-berlin-manufacturing/http/10.0.0.7:5432/";
+    let path = "/client/customer-berlin-manufacturing/http/127.0.0.2:5432/";
     http::get(proxies[0].ingress(0)?, path).await?;
     browser.wait_for("#refusals", "not_allowed").await?;
     browser

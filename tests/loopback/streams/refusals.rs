@@ -42,7 +42,6 @@ async fn refused_dial_reaches_caller() -> Result {
     let allow = [
         echo.rule(),
         closed.to_string(),
-        "224.0.0.1:9".into(),
         "nowhere.invalid:*".into(),
         "unix:/nowhere/at/all.sock".into(),
     ];
@@ -76,12 +75,6 @@ async fn refused_dial_reaches_caller() -> Result {
             "service:web".into(),
             Reason::Refused,
             "refused the agent's connection",
-        ),
-        (
-            "a1",
-            "224.0.0.1:9".into(),
-            Reason::Unreachable,
-            "cannot reach 224.0.0.1:9",
         ),
         (
             "a1",

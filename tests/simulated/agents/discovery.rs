@@ -1,14 +1,33 @@
 //! The targets for Prometheus keep each agent and its services, whichever nodes fail.
 
 use anyhow::{Context as _, ensure};
-use certs::Kind;
+use mesh_config::ProxySpec;
 use mesh_harness::Result;
-use mesh_harness::fleet::service;
-use mesh_harness::sim::{AgentPlan, NodeId, ProxyPlan, World, run, settings};
-use node::config::NodeConfig;
+use mesh_harness::fleet::{any_port, service};
+use mesh_harness::sim::{AgentPlan, NodeId, World, run};
+use node::config::{MetricsConfig, NodeConfig};
 use serde_json::Value;
 
 use crate::agents::support::{SECOND, stay};
+
+/// Sets `metrics.discovery` at the proxy itself, because a simulated node cannot open a metrics listener.
+fn enable_discovery(world: &World, proxy: NodeId) -> Result {
+    let proxy = world.proxy(proxy)?;
+    let mut metrics = MetricsConfig::new(any_port());
+    metrics.discovery = true;
+    let mut settings = ProxySpec::clone(&proxy.settings().config());
+    settings.base.common.metrics = Some(metrics);
+    proxy.reload_handle().apply(settings)?;
+    Ok(())
+}
+
+async fn start_proxies(world: &mut World, count: usize) -> Result<Vec<NodeId>> {
+    let proxies = world.start_proxies(count).await?;
+    for proxy in &proxies {
+        enable_discovery(world, *proxy)?;
+    }
+    Ok(proxies)
+}
 
 /// Starts an agent with the service `node`, which is connected only to this proxy.
 async fn start_agent_at(world: &mut World, proxy: NodeId) -> Result<NodeId> {
@@ -46,7 +65,7 @@ fn services_outlast_their_agent_and_all_proxies() -> Result {
     run(
         "services_outlast_their_agent_and_all_proxies",
         async |world| {
-            let proxies = world.start_proxies(2).await?;
+            let proxies = start_proxies(world, 2).await?;
             let agent = start_agent_at(world, proxies[1]).await?;
             assert_eq!(world.agent_connections(proxies[0]), 0);
             assert_eq!(targets(world, proxies[0]).await?, ["a-1 true ,node,"]);
@@ -70,10 +89,11 @@ fn services_outlast_their_agent_and_all_proxies() -> Result {
             world.kill(proxies[0]);
             world.run_for(SECOND).await;
             world.restart(proxies[0]).await?;
+            enable_discovery(world, proxies[0])?;
             world.run_for(60 * SECOND).await;
             assert_eq!(targets(world, proxies[0]).await?, offline);
 
-            let new = world.start_proxies(1).await?[0];
+            let new = start_proxies(world, 1).await?[0];
             world.run_for(60 * SECOND).await;
             world.kill(proxies[0]);
             world.run_for(60 * SECOND).await;
@@ -91,13 +111,13 @@ fn a_new_proxy_lists_nothing_until_it_has_read_a_peer() -> Result {
     run(
         "a_new_proxy_lists_nothing_until_it_has_read_a_peer",
         async |world| {
-            let old = world.start_proxies(1).await?[0];
+            let old = start_proxies(world, 1).await?[0];
             let agent = start_agent_at(world, old).await?;
             world.stop(agent).await?;
             world.run_for(10 * SECOND).await;
             world.freeze(old);
 
-            let new = world.start_proxies(1).await?[0];
+            let new = start_proxies(world, 1).await?[0];
             for _ in 0..120 {
                 let error = targets(world, new).await.err().context("a list")?;
                 ensure!(error.to_string().starts_with("incomplete: "), "{error}");
@@ -117,7 +137,7 @@ fn a_running_peer_that_cannot_be_read_is_an_error() -> Result {
     run(
         "a_running_peer_that_cannot_be_read_is_an_error",
         async |world| {
-            let proxies = world.start_proxies(3).await?;
+            let proxies = start_proxies(world, 3).await?;
             start_agent_at(world, proxies[1]).await?;
             // The third proxy still reports that the second one is alive.
             world.cut(proxies[0], proxies[1]);

@@ -39,6 +39,9 @@ settings! {
         listen: SocketAddr => listen_range().example(r#""127.0.0.1:8123""#).live(),
     }
     optional {
+        /// The `Host` names or IP addresses that are served.
+        ///
+        /// Only for `http`. On a loopback address, the loopback names are served too. On another address,
         /// an empty list serves every name.
         hosts: Vec<String> = Vec::new() => string("host", parse_host)
             .shown(String::clone)
@@ -58,9 +61,6 @@ settings! {
             size::<u64>(64 * KIB..=100 * GIB).optional().example(r#""10MiB""#).live_for_new_connections(),
     }
     other_keys {
-        /// The `Host` names or IP addresses that are served.
-        ///
-        /// Only for `http`. On a loopback address, the loopback names are served too. On another address,
         /// Accept every client; required without `auth` on an address that other hosts can reach.
         open: bool => flag().live(),
         /// The certificate for TLS; without it, the ingress is plain.

@@ -52,6 +52,9 @@ settings! {
         /// An agent moves once it is connected to as many proxies of that generation as of older ones.
         generation: Generation = Generation(0) =>
             integer(0..=i64::MAX).map(Generation).shown(|generation| generation.0),
+        /// Other proxies of the cluster; one is enough to discover the rest.
+        ///
+        /// A name may resolve to several proxies, and an address may be a load balancer. To find the proxies behind it,
         /// this proxy contacts it again after a second and then every 30 s, each time from another port. If your
         /// balancer hashes only the source address, list several peers.
         peers: Vec<String> = Vec::new() => dial_addresses(256).live(),
@@ -148,9 +151,6 @@ settings! {
         compare_access: bool = true => boolean().live(),
     }
     other_keys {
-        /// Other proxies of the cluster; one is enough to discover the rest.
-        ///
-        /// A name may resolve to several proxies, and an address may be a load balancer. To find the proxies behind it,
         /// The time limit of a drain, including the notice; remaining streams are then cut.
         drain_deadline: Duration => drain_deadline(),
     }

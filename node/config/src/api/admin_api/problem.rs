@@ -93,6 +93,13 @@ mod tests {
     use super::*;
 
     #[test]
+    fn names_are_the_same_in_json_and_metrics() {
+        for kind in ProblemKind::ALL {
+            assert_eq!(serde_json::to_value(kind).unwrap(), kind.as_str());
+        }
+    }
+
+    #[test]
     fn kinds_of_later_versions_keep_their_name() {
         let json = r#"{"kind":"later","what":"a","remedy":"b"}"#;
         let problem: Problem = serde_json::from_str(json).unwrap();

@@ -4,6 +4,7 @@
 //! manual from its entry here. The alert `MeshProblem` covers each series that it does not exclude.
 
 use mesh_proto::labels;
+use serde::Serialize;
 use utoipa::ToSchema;
 
 /// Declares [`ProblemKind`]. The doc comment of an entry is its meaning in the manual.
@@ -11,8 +12,8 @@ macro_rules! kinds {
     ($($(#[doc = $meaning:literal])+ $variant:ident = $name:literal, $reporter:ident;)+) => {
         labels! {
             /// A kind of problem. Later versions add kinds.
-            #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, ToSchema)]
-            #[schema(rename_all = "snake_case")]
+            #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, ToSchema)]
+            #[serde(rename_all = "snake_case")]
             #[non_exhaustive]
             pub enum ProblemKind {
                 $($(#[doc = $meaning])+ $variant = $name,)+
