@@ -60,7 +60,10 @@ impl ClusterNodes {
             asked,
         };
         let is_meshed = |proxy: &Node| {
-            let peers = proxy.as_proxy().map(node::Proxy::peers).unwrap_or_default();
+            let peers = proxy
+                .as_proxy()
+                .map(|proxy| proxy.reports().peers())
+                .unwrap_or_default();
             let connected = peers.iter().filter(|peer| peer.connection.is_some());
             connected.count() == count - 1
         };

@@ -45,7 +45,13 @@ async fn peers(grants: [Vec<Grant>; 2]) -> Result<ClusterNodes> {
         proxies.push(Node::proxy(config).await?);
     }
     let first = proxies[0].as_proxy()?;
-    let is_connected = || first.peers().iter().any(|peer| peer.connection.is_some());
+    let is_connected = || {
+        first
+            .reports()
+            .peers()
+            .iter()
+            .any(|peer| peer.connection.is_some())
+    };
     probe::until("the proxies are peers", is_connected).await?;
     Ok(ClusterNodes {
         pki,

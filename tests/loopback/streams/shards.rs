@@ -238,6 +238,7 @@ async fn sharded_proxies_find_each_other() -> Result {
         let peers = proxy.as_proxy()?;
         probe::until("the proxy is connected to all others", || {
             let connected = peers
+                .reports()
                 .peers()
                 .into_iter()
                 .filter(|peer| peer.connection.is_some());

@@ -141,7 +141,15 @@ async fn a_peer_before_0_6_is_refused_with_advice() -> Result {
             .await
             .with_context(|| format!("without tag {missing}"))?;
     }
-    ensure!(bystander.pair.proxy.as_proxy()?.peers().is_empty());
+    ensure!(
+        bystander
+            .pair
+            .proxy
+            .as_proxy()?
+            .reports()
+            .peers()
+            .is_empty()
+    );
     bystander.stop().await;
     Ok(())
 }
