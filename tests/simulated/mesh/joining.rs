@@ -12,7 +12,7 @@ use mesh_harness::fleet::proxy_config;
 use mesh_harness::pki::Pki;
 use mesh_harness::sim::{Answer, Link, World, run};
 use node::Proxy;
-use node::proxy::Phase;
+use node::proxy::{Phase, ProxyParts};
 
 use crate::mesh::support::{SECOND, connected_agent_at, is_meshed, reaches};
 
@@ -26,7 +26,7 @@ async fn cancelled_drain_does_not_make_a_joining_proxy_ready() -> Result {
     config.join_deadline = Duration::from_secs(3600);
     config.drain_notice = Duration::from_secs(3600);
     config.common.drain_deadline = Duration::from_secs(3600);
-    let mut proxy = Proxy::start(config).await?;
+    let mut proxy = Proxy::from_settings(config.into(), ProxyParts::new()).await?;
     let phase = proxy.readiness();
     ensure!(*phase.borrow() == Phase::Joining);
     let begun = pin!(proxy.notice()).poll(&mut Context::from_waker(Waker::noop()));

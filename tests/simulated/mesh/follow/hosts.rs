@@ -10,7 +10,7 @@ use mesh_config::api::admin_api::SharedConfig;
 use mesh_config::{AuthFiles, resolve};
 use mesh_harness::Result;
 use mesh_harness::sim::{HostId, NodeId, Service, World};
-use node::config::{NodeConfig, Settings, Sources};
+use node::config::{NodeConfig, Sources};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
