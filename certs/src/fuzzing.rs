@@ -22,7 +22,7 @@ fuzz_target!(
     |data: &[u8]| {
         for decoded in [decode_text(data).map(String::into_bytes), decode_pem(data)] {
             let decoded = decoded.unwrap_or_default();
-            assert!(decoded.len() <= data.len() * 3);
+            assert!(decoded.len() <= data.len() * 3 / 2);
             assert!(!decoded.contains(&b'\r') && !decoded.contains(&0));
         }
     }

@@ -7,8 +7,8 @@
 use encoding_rs::UTF_8;
 use rustls_pki_types::pem;
 
-/// The byte-order mark. In concatenated files, it can be at the start of any line.
-const BOM: char = '\u{feff}';
+/// The byte-order mark in UTF-8. In concatenated files, it can be at the start of any line.
+const BOM: &[u8] = "\u{feff}".as_bytes();
 
 pub(crate) const CUT_BEFORE_END: &str = "it is cut off before its END line";
 pub(crate) const CUT_IN_BEGIN: &str = "it is cut off in a BEGIN line, or has lost its line breaks";
@@ -62,18 +62,24 @@ impl EncodingError {
 /// Returns an error if the file is neither in UTF-8, nor in UTF-16 with a byte-order mark, or if it has a NUL.
 pub fn decode_text(bytes: &[u8]) -> Result<String, EncodingError> {
     let (text, error) = decode(bytes, |line| line);
-    error.map_or(Ok(text), Err)
+    if let Some(error) = error {
+        return Err(error);
+    }
+    String::from_utf8(text).map_err(|error| EncodingError::NotUtf8 {
+        line: line_at(error.as_bytes(), error.utf8_error().valid_up_to()),
+    })
 }
 
 /// Like [`decode_text`], for PEM files. Also removes the indentation of lines, which PEM copied from YAML has: parsers
-/// would ignore such a certificate without an error. Text around the PEM may be in a legacy code page.
+/// would ignore such a certificate without an error. Text around the PEM may be in a legacy code page. Its bytes
+/// stay as they are, because nodes compare the digests of such files.
 ///
 /// # Errors
 /// Returns an error if the file is invalid UTF-16, or has a NUL.
 pub fn decode_pem(bytes: &[u8]) -> Result<Vec<u8>, EncodingError> {
-    let (text, error) = decode(bytes, str::trim_ascii);
+    let (text, error) = decode(bytes, <[u8]>::trim_ascii);
     match error {
-        None | Some(EncodingError::NotUtf8 { .. }) => Ok(text.into_bytes()),
+        None => Ok(text),
         Some(EncodingError::Nul { line }) => Err(EncodingError::NulInPem { line }),
         Some(error) => Err(error),
     }
@@ -83,7 +89,8 @@ pub fn decode_pem(bytes: &[u8]) -> Result<Vec<u8>, EncodingError> {
 /// the file is repaired.
 #[must_use]
 pub fn decode_lossy(bytes: &[u8]) -> String {
-    decode(bytes, str::trim_ascii).0
+    let (text, _) = decode(bytes, <[u8]>::trim_ascii);
+    String::from_utf8_lossy(&text).into_owned()
 }
 
 /// Describes an error of the PEM parser, whose own messages list bytes of the file, which may be those of a key.
@@ -103,31 +110,45 @@ pub fn describe_pem_error(error: &pem::Error) -> String {
     }
 }
 
-/// Returns the normalized text, with U+FFFD for invalid bytes, and the fault of its encoding.
-fn decode(bytes: &[u8], trim: fn(&str) -> &str) -> (String, Option<EncodingError>) {
-    let (text, encoding, is_malformed) = UTF_8.decode(bytes);
-    let text = text.replace("\r\n", "\n");
-    let lines: Vec<&str> = text
-        .split(['\n', '\r'])
-        .map(|line| trim(line.trim_start_matches(BOM)))
-        .collect();
-    let first_line_with = |character: char| {
-        let index = lines.iter().position(|line| line.contains(character))?;
-        Some(index + 1)
-    };
-    // Lines of ASCII that are appended to UTF-16 can be valid in it, as other characters. Their line end is then lost.
-    let has_lost_line_end = bytes.ends_with(b"\n") && !text.ends_with('\n');
+/// Returns the normalized lines, and the fault of the encoding. The caller decides about bytes that are not UTF-8.
+fn decode(bytes: &[u8], trim: fn(&[u8]) -> &[u8]) -> (Vec<u8>, Option<EncodingError>) {
+    let (decoded, encoding, is_malformed) = UTF_8.decode(bytes);
+    let is_utf16 = encoding != UTF_8;
+    let text = normalize_lines(if is_utf16 { decoded.as_bytes() } else { bytes }, trim);
 
-    let error = if encoding != UTF_8 && (is_malformed || has_lost_line_end) {
+    // Lines of ASCII that are appended to UTF-16 can be valid in it, as other characters. Their line end is then lost.
+    let has_lost_line_end = bytes.ends_with(b"\n") && !decoded.ends_with('\n');
+    let error = if is_utf16 && (is_malformed || has_lost_line_end) {
         Some(EncodingError::Utf16)
-    } else if let Some(line) = first_line_with('\0') {
-        Some(EncodingError::Nul { line })
-    } else if is_malformed {
-        first_line_with(char::REPLACEMENT_CHARACTER).map(|line| EncodingError::NotUtf8 { line })
     } else {
-        None
+        let first_nul = text.iter().position(|byte| *byte == 0);
+        first_nul.map(|offset| EncodingError::Nul {
+            line: line_at(&text, offset),
+        })
     };
-    (lines.join("\n"), error)
+    (text, error)
+}
+
+fn normalize_lines(mut rest: &[u8], trim: fn(&[u8]) -> &[u8]) -> Vec<u8> {
+    let mut text = Vec::with_capacity(rest.len());
+    while !rest.is_empty() {
+        let end = rest.iter().position(|byte| matches!(byte, b'\n' | b'\r'));
+        let (line, after) = rest.split_at(end.unwrap_or(rest.len()));
+        text.extend_from_slice(trim(line.strip_prefix(BOM).unwrap_or(line)));
+        if end.is_some() {
+            text.push(b'\n');
+        }
+        rest = after
+            .strip_prefix(b"\r\n")
+            .or_else(|| after.get(1..))
+            .unwrap_or_default();
+    }
+    text
+}
+
+/// Returns the number of the line with this offset, from 1.
+fn line_at(text: &[u8], offset: usize) -> usize {
+    text[..offset].iter().filter(|byte| **byte == b'\n').count() + 1
 }
 
 #[cfg(test)]
@@ -224,7 +245,7 @@ mod tests {
         assert_eq!(
             decode_pem(b"Stra\xdfe\r\n  -----BEGIN X-----\r\n\tAAAA \r\n  -----END X-----")
                 .unwrap(),
-            "Stra\u{fffd}e\n-----BEGIN X-----\nAAAA\n-----END X-----".as_bytes()
+            b"Stra\xdfe\n-----BEGIN X-----\nAAAA\n-----END X-----"
         );
     }
 }
