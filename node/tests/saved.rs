@@ -217,6 +217,38 @@ fn errors_for_other_encodings_name_the_remedy() {
 }
 
 #[test]
+fn the_encoding_of_files_that_are_read_later_is_checked() {
+    let files = Files::new();
+    files.write("late", "A=1\nB\0=\0\r\0\n\0");
+    let is_reported =
+        |line: &str| line.contains("late is not") && line.contains("line 2 has a NUL");
+
+    let agent = r#"role = "agent"
+tls = { ca = "ca.pem", cert = "a1.pem", key = "a1.key" }
+agent = { proxies = "lb.example.com:7443", allow = "h:1" }
+workload = [{ name = "web", who = "user:alice", env_files = "late", secret_files = "late" }]
+"#;
+    let loaded = load(&file(files.write("node.toml", agent))).unwrap();
+    let warnings = loaded.warnings.iter().filter(|line| is_reported(line));
+    assert_eq!(warnings.count(), 2, "{:?}", loaded.warnings);
+
+    if cfg!(feature = "etcd") {
+        for query in ["password_file=late", "password_file=absent&ca=late"] {
+            let proxy = format!(
+                r#"role = "proxy"
+tls = {{ ca = "ca.pem", cert = "proxy-1.pem", key = "proxy-1.key" }}
+store.url = "etcd://me@etcd:2379/mesh?{query}"
+"#
+            );
+            let errors = load(&file(files.write("node.toml", &proxy)))
+                .unwrap_err()
+                .to_string();
+            assert!(errors.lines().any(is_reported), "{query}: {errors}");
+        }
+    }
+}
+
+#[test]
 fn join_files_accept_the_same_formats() {
     let files = Files::new();
     let read = |name: &str| fs::read_to_string(files.path(name)).unwrap();

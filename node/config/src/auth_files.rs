@@ -40,8 +40,8 @@ impl AuthFiles {
                 AuthFile::Tokens(_) => TOKENS_FILE_BYTES_MAX as u64,
                 AuthFile::ClientCa(_) => PEM_BYTES_MAX,
             };
-            // Both kinds have entries in ASCII, so a comment in another encoding must not hide a removal.
-            let text = input::read_pem(path, bytes_max).map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
+            // Both kinds have entries in ASCII, so a line in another encoding must not hide a removal.
+            let text = input::read_lossy(path, bytes_max);
             let is_deleted = || {
                 input::exists(path) == Some(false)
                     && !may_return.iter().any(|file| file == path)

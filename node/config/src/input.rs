@@ -114,6 +114,16 @@ pub fn read_text_or_pipe(path: &Path, bytes_max: u64) -> Result<String, Unreadab
     Ok(decode_text(&read_file(path, bytes_max, FileKinds::Any)?)?)
 }
 
+/// Returns the error of `decode` for a file that the node only reads later, so that `config check` finds it. That read
+/// reports all other faults.
+pub(super) fn encoding_error<T>(
+    path: &Path,
+    bytes_max: u64,
+    decode: fn(&[u8]) -> Result<T, EncodingError>,
+) -> Option<EncodingError> {
+    decode(&read_bounded(path, bytes_max).ok()?).err()
+}
+
 /// Reads a regular file of at most `bytes_max`.
 ///
 /// # Errors

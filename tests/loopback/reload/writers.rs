@@ -209,7 +209,9 @@ async fn denials_apply_while_the_config_is_rejected() -> Result {
         p1.node.replace_file("node.toml", "[tls\n")?;
         p1.node.process.signal("HUP")?;
         p1.node.wait_for_metric(RELOADED, 0.0).await?;
-        p1.node.replace_file("denied.txt", "agent:a1\n")?;
+        // A line in another encoding makes the list invalid too.
+        p1.node
+            .replace_file("denied.txt", "agent:a1\n#\0\r\0\n\0")?;
         p1.node
             .process
             .wait_for_log("applied new entries of tls.deny")?;

@@ -2,6 +2,8 @@
 
 use std::path::PathBuf;
 
+use certs::{PEM_BYTES_MAX, decode_pem, decode_text};
+
 use super::proxy::ProxySection;
 use crate::checker::Checker;
 use crate::declare::section;
@@ -64,6 +66,7 @@ fn parse_url(check: &mut Checker<'_>, key: &str, text: &str) -> Option<StoreUrl>
         ),
         Ok(StoreUrl::Etcd(url)) => {
             let url = resolve_files(check, url);
+            check_encodings(check, key, &url);
             // The store reports a file that it cannot read.
             if let Password::File(path) = &url.password
                 && let Ok(password) = input::read_text(path, PASSWORD_FILE_BYTES_MAX)
@@ -82,6 +85,27 @@ fn parse_url(check: &mut Checker<'_>, key: &str, text: &str) -> Option<StoreUrl>
                 check.error(key, format!("is not a store URL: {}", fault.cause), remedy);
             }
             None
+        }
+    }
+}
+
+fn check_encodings(check: &mut Checker<'_>, key: &str, url: &EtcdUrl) {
+    let mut errors = Vec::new();
+    if let Password::File(path) = &url.password {
+        errors.push((
+            path,
+            input::encoding_error(path, PASSWORD_FILE_BYTES_MAX, decode_text),
+        ));
+    }
+    if let Some(tls) = &url.tls {
+        let identity = tls.identity.iter().flat_map(|(cert, key)| [cert, key]);
+        for path in tls.ca.iter().chain(identity) {
+            errors.push((path, input::encoding_error(path, PEM_BYTES_MAX, decode_pem)));
+        }
+    }
+    for (path, error) in errors {
+        if let Some(error) = error {
+            check.error(key, format!("{} {error}", path.display()), error.remedy());
         }
     }
 }

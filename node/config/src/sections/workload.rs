@@ -18,7 +18,8 @@ use super::kubernetes::KubernetesSettings;
 use super::sets;
 use super::volume::{PodVolumeAccess, VolumeConfig, volumes};
 use crate::api::workload::{
-    FILES_MAX, SERVICE, WorkloadName, is_file_path, is_variable_name, is_variable_value,
+    FILES_MAX, SERVICE, VARIABLES_BYTES_MAX, WorkloadName, is_file_path, is_variable_name,
+    is_variable_value,
 };
 use crate::checker::Checker;
 use crate::declare::settings;
@@ -63,11 +64,11 @@ settings! {
         /// `config show` prints them, so they are not for secrets.
         env: BTreeMap<String, String> = BTreeMap::new() => variables().example(r#"{ LOG_LEVEL = "info" }"#).live(),
         /// Files with lines of `NAME=VALUE`, as systemd reads them.
-        env_files: Vec<PathBuf> = Vec::new() => sources(path()).example(r#"["/etc/web/env"]"#),
+        env_files: Vec<PathBuf> = Vec::new() => sources(env_file()).example(r#"["/etc/web/env"]"#),
         /// Directories with one file for each variable, such as a mounted ConfigMap.
         env_dirs: Vec<PathBuf> = Vec::new() => sources(path()).example(r#"["/config/web"]"#),
         /// Like `env_files`, for secrets; all users in `who` see the names.
-        secret_files: Vec<PathBuf> = Vec::new() => sources(path()).example(r#"["/etc/web/secrets"]"#),
+        secret_files: Vec<PathBuf> = Vec::new() => sources(env_file()).example(r#"["/etc/web/secrets"]"#),
         /// Like `env_dirs`, for secrets.
         secret_dirs: Vec<PathBuf> = Vec::new() => sources(path()).example(r#"["/secrets/web"]"#),
         /// The users in `who` who also get the values of secrets.
@@ -435,6 +436,22 @@ fn sources(path: Setting<PathBuf>) -> Setting<Vec<PathBuf>> {
         .list()
         .at_most(FILES_MAX, "split them over several workloads")
         .live()
+}
+
+/// A file with variables. It belongs to the workload, so its faults do not stop the agent.
+fn env_file() -> Setting<PathBuf> {
+    path().and_then(|check, key, path| {
+        let bytes_max = VARIABLES_BYTES_MAX as u64;
+        if let Some(error) = input::encoding_error(&path, bytes_max, certs::decode_text) {
+            let warning = format!(
+                "{} {error}; sessions fail until you {}",
+                path.display(),
+                error.remedy()
+            );
+            check.warn(key, warning);
+        }
+        Some(path)
+    })
 }
 
 pub(super) fn absolute_path(of: &'static str) -> Setting<PathBuf> {
