@@ -81,12 +81,15 @@ pub use receive::GossipError;
 pub use types::{Event, Output, PeerAdmission, Settings};
 pub use view::KnownMember;
 
+use rand_core::SeedableRng as _;
+use rand_pcg::Pcg32;
+
 use self::engine::{Engine, Id};
 use self::outbox::Outbox;
 use self::timers::Timers;
 use self::view::Suspicion;
 use crate::name::NodeName;
-use crate::rng::SeededRng;
+use crate::rng::below;
 use crate::time::Time;
 use crate::wire::{MemberHead, Profile, ProfileError, RoutesHead};
 
@@ -138,7 +141,7 @@ pub struct Membership {
     incarnation: (u32, u16),
     engine: Engine,
     timers: Timers,
-    rng: SeededRng,
+    rng: Pcg32,
     /// The other proxies, including dead ones that are still remembered.
     view: BTreeMap<NodeName, KnownMember>,
     /// foca's list at the last synchronization. Most entries are unchanged, and comparing them by position is
@@ -173,13 +176,13 @@ impl Membership {
         let settings = settings.clamped();
         let own = Arc::new(own);
         // The seed is inverted, so that this generator and foca's produce different numbers.
-        let mut rng = SeededRng::new(!seed);
-        let more = u32::try_from(rng.below(CLAIMS_EXTRA)).unwrap_or_default();
+        let mut rng = Pcg32::seed_from_u64(!seed);
+        let more = u32::try_from(below(&mut rng, CLAIMS_EXTRA)).unwrap_or_default();
         Ok(Self {
             now: Time::ZERO,
             own_head: None,
             incarnation: (own.revision, 0),
-            engine: Engine::new(Arc::clone(&own), SeededRng::new(seed), &settings),
+            engine: Engine::new(Arc::clone(&own), Pcg32::seed_from_u64(seed), &settings),
             timers: Timers::default(),
             rng,
             view: BTreeMap::new(),
@@ -454,7 +457,7 @@ impl Membership {
             connected
         };
         if !candidates.is_empty() {
-            let id = candidates.swap_remove(self.rng.below(candidates.len()));
+            let id = candidates.swap_remove(below(&mut self.rng, candidates.len()));
             self.engine.announce(id);
             self.process_effects();
         }

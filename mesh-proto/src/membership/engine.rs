@@ -23,9 +23,10 @@ use foca::{
     Notification, PeriodicParams, Runtime, Timer,
 };
 
+use rand_pcg::Pcg32;
+
 use super::Settings;
 use crate::name::NodeName;
-use crate::rng::SeededRng;
 use crate::wire::codec::{decode_part, encode_part};
 use crate::wire::gossip::GOSSIP;
 use crate::wire::{
@@ -137,14 +138,14 @@ impl Runtime<Id> for &mut Effects {
 ///
 /// The methods return no errors, because the caller checks all input first. An error of foca is only counted.
 pub(super) struct Engine {
-    foca: Foca<Id, WireCodec, SeededRng, HeadBroadcasts>,
+    foca: Foca<Id, WireCodec, Pcg32, HeadBroadcasts>,
     pub(super) effects: Effects,
     /// The number of errors returned by foca. Each is a bug.
     pub(super) faults: u64,
 }
 
 impl Engine {
-    pub(super) fn new(own: Arc<Profile>, rng: SeededRng, settings: &Settings) -> Self {
+    pub(super) fn new(own: Arc<Profile>, rng: Pcg32, settings: &Settings) -> Self {
         let every = |frequency, num_members| {
             Some(PeriodicParams {
                 frequency,

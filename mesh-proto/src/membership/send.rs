@@ -5,6 +5,7 @@
 //! the head (the current version) of this proxy's routes.
 
 use super::{Membership, Silence};
+use crate::rng::below;
 use crate::wire::{Frame, Gossip, GossipKind, GossipMessage, MemberUpdate, Profile, ProfileId};
 
 impl Membership {
@@ -40,7 +41,7 @@ impl Membership {
         let known = self.connected.iter().filter_map(|name| self.view.get(name));
         let mut alive: Vec<_> = known.filter(|known| !known.is_dead()).collect();
         if !alive.is_empty() {
-            message.to = alive.swap_remove(self.rng.below(alive.len())).id();
+            message.to = alive.swap_remove(below(&mut self.rng, alive.len())).id();
         }
     }
 

@@ -1,6 +1,9 @@
+use rand_core::SeedableRng as _;
+use rand_pcg::Pcg32;
+
 use super::PacketTransport::{Udp, WebSocket};
 use super::*;
-use crate::rng::SeededRng;
+use crate::rng::below;
 
 /// Returns this share of each bound.
 struct Share(f64);
@@ -88,7 +91,7 @@ fn evidence_shortens_a_wait_but_no_hold_down() {
 #[test]
 fn no_day_has_more_than_ten_returns() {
     for seed in 0..200 {
-        let (mut selector, mut rng) = (TransportSelector::default(), SeededRng::new(seed));
+        let (mut selector, mut rng) = (TransportSelector::default(), Pcg32::seed_from_u64(seed));
         let (mut now, mut returns) = (at(0), Vec::new());
         for _ in 0..60 {
             selector.websocket_in_use(now, &proxy(1), &mut Share(0.0));
@@ -96,7 +99,7 @@ fn no_day_has_more_than_ten_returns() {
             now = selector.return_due(&proxy(1));
             selector.udp_opened(now, &proxy(1));
             returns.push(now);
-            now = now + Duration::from_secs(1 << rng.below(18));
+            now = now + Duration::from_secs(1 << below(&mut rng, 18));
         }
         assert!(
             returns.windows(11).all(|it| it[10] - it[0] > STABLE_AFTER),
