@@ -6,6 +6,7 @@ use std::str::FromStr;
 
 use mesh_proto::labels;
 use mesh_proto::name::{Cluster, NodeName};
+use mesh_proto::text::truncated;
 use rustls_pki_types::{CertificateDer, DnsName, ServerName};
 use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::GeneralName;
@@ -51,7 +52,7 @@ impl FromStr for Kind {
         Self::ALL
             .into_iter()
             .find(|kind| kind.as_str() == s)
-            .ok_or_else(|| UnknownKind(truncate(s)))
+            .ok_or_else(|| UnknownKind(truncated(s, SHOWN_CHARS_MAX)))
     }
 }
 
@@ -104,7 +105,7 @@ impl FromStr for Identity {
 
     fn from_str(uri: &str) -> Result<Self, IdentityError> {
         let invalid = |why: String| IdentityError::NotAnIdentity {
-            uri: truncate(uri),
+            uri: truncated(uri, SHOWN_CHARS_MAX),
             why,
         };
         let rest = uri
@@ -229,11 +230,6 @@ pub(crate) fn uris<'a>(
         }
     }
     Ok(uris)
-}
-
-/// Truncates an untrusted text for an error.
-fn truncate(s: &str) -> String {
-    s.chars().take(SHOWN_CHARS_MAX).collect()
 }
 
 /// Texts that are similar to an identity but invalid. The tests of handshakes use them too.

@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 
 use mesh_proto::name::USER_GROUPS_MAX;
+use mesh_proto::text::truncated;
 use rcgen::{
     CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, KeyUsagePurpose,
     SanType, SerialNumber,
@@ -67,7 +68,7 @@ pub(crate) fn alt_names(
         let lower = name.to_ascii_lowercase();
         if DnsName::try_from(lower.as_str()).is_err() || lower.ends_with('.') {
             return Err(AltNameError::InvalidDns {
-                name: name.chars().take(260).collect(),
+                name: truncated(name, 260),
             }
             .into());
         }

@@ -37,6 +37,7 @@
 //! | [`routes`] | which proxy holds which agent: a proxy's own rows, and copies of its peers' rows |
 //! | [`silence`] | when the path of a connection counts as silent |
 //! | [`site`] | the table that finds a site by host name and path |
+//! | `text` | shortens and quotes texts for messages |
 //! | [`time`] | points in time, which all state machines take as arguments |
 //! | [`tracker`] | leases: whether an agent should dial one more proxy |
 //! | [`transport_selection`] | the choice between UDP and WebSocket, and the return to UDP |
@@ -76,7 +77,8 @@ pub mod routes;
 pub mod silence;
 pub mod site;
 pub mod target;
-mod text;
+#[doc(hidden)]
+pub mod text;
 pub mod time;
 pub mod tracker;
 pub mod transport_selection;

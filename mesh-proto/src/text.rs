@@ -10,6 +10,15 @@ use serde::ser::{self, Serializer};
 /// The maximum length of a rejected value in an error, in characters.
 pub(crate) const QUOTED_CHARS_MAX: usize = 80;
 
+/// Keeps the first `chars_max` characters of a text, and marks the cut.
+#[must_use]
+pub fn truncated(text: &str, chars_max: usize) -> String {
+    match text.char_indices().nth(chars_max) {
+        Some((end, _)) => format!("{}…", &text[..end]),
+        None => text.to_owned(),
+    }
+}
+
 /// Quotes a value for an error. It is escaped, because control characters could break a log line or control
 /// a terminal, and truncated to [`QUOTED_CHARS_MAX`].
 pub(crate) fn quote(value: &str) -> String {
@@ -144,6 +153,12 @@ impl<T: FromStr<Err: Display>> Visitor<'_> for TextVisitor<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_long_texts_are_truncated() {
+        assert_eq!(truncated("äöü", 3), "äöü");
+        assert_eq!(truncated("äöüß", 3), "äöü…");
+    }
 
     #[test]
     fn quoting_escapes_and_cuts() {

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::frame::{Frame, FrameHeader, WireError};
 use super::limits::{CONTROL_BYTES_MAX, FRAME_HEADER_BYTES};
-use crate::text::quote;
+use crate::text::{quote, truncated};
 
 /// The limit of bincode for one body. It counts integers by their size in memory, and a length as 8 bytes
 /// although one byte can encode it. Eight times the longest body therefore accepts each body that is short
@@ -146,7 +146,7 @@ fn check_body<F: Frame>(header: FrameHeader, body: &[u8]) -> Result<(), WireErro
 fn decode_error(kind: u16, error: DecodeError) -> WireError {
     #[expect(clippy::wildcard_enum_match_arm, reason = "bincode describes the rest")]
     let why = match error {
-        DecodeError::OtherString(why) => truncate(why),
+        DecodeError::OtherString(why) => truncated(&why, WHY_CHARS_MAX),
         DecodeError::Other(why) => why.to_owned(),
         DecodeError::UnexpectedEnd { .. } => "the body ends too early".to_owned(),
         DecodeError::LimitExceeded => "a length in the body is larger than any body".to_owned(),
@@ -158,20 +158,11 @@ fn decode_error(kind: u16, error: DecodeError) -> WireError {
 
 fn encode_error(kind: u16, error: EncodeError) -> WireError {
     let why = if let EncodeError::OtherString(why) = error {
-        truncate(why)
+        truncated(&why, WHY_CHARS_MAX)
     } else {
         quote(&error.to_string())
     };
     WireError::Malformed { kind, why }
-}
-
-/// Limits the length of an error message from this crate, in which untrusted text is already escaped.
-fn truncate(mut why: String) -> String {
-    if let Some((end, _)) = why.char_indices().nth(WHY_CHARS_MAX) {
-        why.truncate(end);
-        why.push('…');
-    }
-    why
 }
 
 #[cfg(test)]

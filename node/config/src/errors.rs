@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use mesh_io::message;
 use mesh_proto::remedy::{Format, Invocation, Remedy};
+use mesh_proto::text;
 
 use super::tolerance::{LostFile, Tolerable};
 
@@ -301,13 +302,8 @@ impl Report {
 /// Quotes a text of the user, escaped and truncated for a message.
 pub(super) fn quoted(text: &str) -> String {
     const CHARS_MAX: usize = 80;
-    let text = &message::without_keys(text);
-    if text.chars().nth(CHARS_MAX).is_none() {
-        format!("{text:?}")
-    } else {
-        let cut: String = text.chars().take(CHARS_MAX).collect();
-        format!("{cut:?}…")
-    }
+    let shown = text::truncated(&message::without_keys(text), CHARS_MAX);
+    format!("{shown:?}")
 }
 
 /// Returns the entry of `known` of which `word` is most likely a misspelling, in any letter case.
@@ -361,7 +357,7 @@ pub(super) fn without_password(text: &str) -> Cow<'_, str> {
 /// Truncates a text for a message.
 pub fn truncated(text: &str) -> String {
     const CHARS_MAX: usize = 120;
-    message::truncated(&message::without_keys(text), CHARS_MAX)
+    text::truncated(&message::without_keys(text), CHARS_MAX)
 }
 
 /// Bounds a problem, a remedy or a warning, and hides its keys.

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::str::FromStr;
 
 use mesh_proto::diagnosis::Diagnosis;
+use mesh_proto::text::truncated;
 use mesh_proto::{HostName, Target};
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
 
@@ -448,8 +449,7 @@ fn parse_query(text: &str, faults: &mut Vec<Diagnosis>) -> Query {
 }
 
 fn quoted(text: &str) -> String {
-    let cut: String = text.chars().take(80).collect();
-    format!("{cut:?}")
+    format!("{:?}", truncated(text, 80))
 }
 
 #[cfg(any(test, mesh_fuzz))]

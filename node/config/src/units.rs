@@ -4,9 +4,13 @@ use std::time::Duration;
 
 use bytesize::ParseOptions;
 use mesh_io::clock::whole_ms;
+use mesh_proto::text::truncated;
 
 /// The longest duration that a config may contain.
 pub const DURATION_MAX: Duration = Duration::from_secs(366 * 24 * 60 * 60);
+
+/// The most characters of a rejected text in an error.
+const SHOWN_CHARS_MAX: usize = 80;
 
 /// The units in which sizes are shown, largest first: suffix and bytes.
 const SIZE_UNITS: [(&str, u64); 5] = [
@@ -85,7 +89,7 @@ pub fn parse_duration(text: &str) -> Result<Duration, UnitError> {
         let (unit, after) = split_at_end_of(after.trim_start(), |c| c.is_ascii_alphabetic());
         if number.is_empty() || !DURATION_UNITS.iter().any(|(suffix, _)| *suffix == unit) {
             return Err(UnitError::NotADuration {
-                text: truncated(text),
+                text: truncated(text, SHOWN_CHARS_MAX),
             });
         }
         // Only an overflow can fail here.
@@ -98,7 +102,7 @@ pub fn parse_duration(text: &str) -> Result<Duration, UnitError> {
     }
     if total > DURATION_MAX {
         return Err(UnitError::TooLong {
-            text: truncated(text),
+            text: truncated(text, SHOWN_CHARS_MAX),
         });
     }
     Ok(total)
@@ -117,10 +121,10 @@ pub fn parse_size(text: &str) -> Result<u64, UnitError> {
     match parsed.ok().filter(|_| has_unit).map(|size| size.as_u64()) {
         Some(bytes) if i64::try_from(bytes).is_ok() => Ok(bytes),
         Some(_) => Err(UnitError::TooLarge {
-            text: truncated(text),
+            text: truncated(text, SHOWN_CHARS_MAX),
         }),
         None => Err(UnitError::NotASize {
-            text: truncated(text),
+            text: truncated(text, SHOWN_CHARS_MAX),
         }),
     }
 }
@@ -154,11 +158,6 @@ pub fn format_size(bytes: u64) -> String {
 fn split_at_end_of(text: &str, belongs: impl Fn(char) -> bool) -> (&str, &str) {
     let end = text.find(|c| !belongs(c)).unwrap_or(text.len());
     text.split_at(end)
-}
-
-/// Truncates a text for a message.
-fn truncated(text: &str) -> String {
-    text.chars().take(80).collect()
 }
 
 #[cfg(any(test, mesh_fuzz))]

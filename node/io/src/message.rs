@@ -37,14 +37,6 @@ pub fn shortened(message: String, bytes_max: usize) -> String {
     format!("{}…{}", &message[..start], &message[end..])
 }
 
-/// Keeps the first `chars_max` characters of a text, and marks the cut.
-pub fn truncated(text: &str, chars_max: usize) -> String {
-    match text.char_indices().nth(chars_max) {
-        Some((end, _)) => format!("{}…", &text[..end]),
-        None => text.to_owned(),
-    }
-}
-
 /// Lists the first `count` items, and the number of the others.
 pub fn list_first(items: &[impl Display], count: usize) -> String {
     let first: Vec<String> = items.iter().take(count).map(ToString::to_string).collect();

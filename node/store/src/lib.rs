@@ -19,6 +19,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use mesh_proto::text::truncated;
+
 #[cfg(feature = "etcd")]
 mod etcd;
 mod redb;
@@ -60,7 +62,7 @@ pub async fn open(url: &StoreUrl, clock: Clock) -> Result<Arc<dyn Store>, StoreE
 fn check_key(key: &str) -> Result<(), StoreError> {
     if key.is_empty() || key.chars().any(char::is_control) {
         return Err(StoreError::BadKey {
-            key: key.chars().take(80).collect(),
+            key: truncated(key, 80),
         });
     }
     check_limit("a key", "bytes", key.len(), KEY_BYTES_MAX)

@@ -11,6 +11,7 @@ use mesh_proto::name::{AgentRef, InvalidName};
 use mesh_proto::target::{
     InvalidTarget, IpProtocol, Target, TargetRange, UnequalPorts, UnixPath, split_range,
 };
+use mesh_proto::text::truncated;
 use mesh_proto::tunnel::{DialAddress, mask_password};
 
 pub use self::forward::ForwardSpec;
@@ -88,10 +89,7 @@ pub struct InvalidSpec {
 
 impl InvalidSpec {
     pub(super) fn new(value: &str, why: impl Into<String>) -> Self {
-        let mut shown: String = value.chars().take(SHOWN_CHARS_MAX).collect();
-        if shown.len() < value.len() {
-            shown.push('…');
-        }
+        let shown = truncated(value, SHOWN_CHARS_MAX);
         Self {
             value: shown.escape_debug().to_string(),
             // It quotes parts of the value, whose control characters must not reach a terminal.

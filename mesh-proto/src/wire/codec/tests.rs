@@ -144,10 +144,3 @@ fn unknown_frames_are_skipped_only_when_optional() {
         Err(WireError::TooLarge { .. })
     ));
 }
-
-#[test]
-fn long_error_messages_are_truncated() {
-    let cut = truncate("é".repeat(1000));
-    assert_eq!(cut.chars().count(), WHY_CHARS_MAX + 1);
-    assert!(cut.ends_with("é…"));
-}

@@ -2,6 +2,7 @@
 
 use http::{HeaderMap, StatusCode, Uri, header, response};
 use mesh_config::HttpProxy;
+use mesh_proto::text::truncated;
 use mesh_proto::wire::websocket::PATH;
 
 /// The most authentication schemes in a message, and the longest name of one.
@@ -124,7 +125,7 @@ fn redirect_location(head: &response::Parts) -> Option<String> {
         uri.path(),
     ]
     .concat();
-    Some(text.chars().take(LOCATION_CHARS_MAX).collect())
+    Some(truncated(&text, LOCATION_CHARS_MAX))
 }
 
 #[cfg(any(test, mesh_fuzz))]

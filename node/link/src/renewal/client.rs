@@ -10,6 +10,7 @@ use http_body_util::Full;
 use mesh_config::api::admin_api::ApiError;
 use mesh_io::clock::WallClock;
 use mesh_io::http::fetch;
+use mesh_proto::text::truncated;
 use serde::Serialize;
 use tokio::io::{AsyncRead, AsyncWrite};
 
@@ -140,8 +141,5 @@ pub async fn post(
 }
 
 fn printable(text: &str) -> String {
-    text.chars()
-        .filter(|c| !c.is_control())
-        .take(REASON_CHARS_MAX)
-        .collect()
+    truncated(&text.replace(char::is_control, ""), REASON_CHARS_MAX)
 }

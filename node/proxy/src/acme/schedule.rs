@@ -8,6 +8,7 @@ use instant_acme::CertificateIdentifier;
 use mesh_config::AcmeSettings;
 use mesh_proto::backoff::Backoff;
 use mesh_proto::name::NodeName;
+use mesh_proto::text::truncated;
 
 use super::WantedCertificates;
 use super::failure::{AcmeFailure, AcmeFailureKind, AttemptStage, RETRY_AFTER_SECS_MAX};
@@ -253,7 +254,7 @@ impl NameState {
             failed_at: now,
             until: required_until.max(now.saturating_add_unsigned(secs)),
             required_until,
-            error: error.chars().take(ERROR_CHARS_MAX).collect(),
+            error: truncated(&error, ERROR_CHARS_MAX),
             ..wait
         })
     }

@@ -13,9 +13,9 @@ use std::time::Duration;
 
 use mesh_config::AccessSummary;
 use mesh_config::api::admin_api::{Problem, ProblemKind};
-use mesh_io::message::truncated;
 use mesh_link::observe::problems::listed;
 use mesh_proto::name::NodeName;
+use mesh_proto::text::truncated;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 

@@ -6,6 +6,7 @@
 
 use mesh_io::http::exchanges::{ExchangeObserver, RequestHead};
 use mesh_io::net::observed::SocketObserver;
+use mesh_proto::text::truncated;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
@@ -93,7 +94,7 @@ impl Drop for RequestLog {
 fn describe(request: &RequestHead<'_>) -> String {
     let path = request.target.split('?').next().unwrap_or_default();
     let text = format!("{} {}", request.method, path.escape_debug());
-    text.chars().take(REQUEST_CHARS_MAX).collect()
+    truncated(&text, REQUEST_CHARS_MAX)
 }
 
 /// Sends the event for one request, or drops it if the channel is full. `status` is `None` if there was no response.

@@ -11,8 +11,8 @@ use mesh_config::{ErrorPage, Placeholder};
 use mesh_io::escape;
 use mesh_io::http::hop_by_hop;
 use mesh_io::http::page::HTML;
-use mesh_io::message::truncated;
 use mesh_proto::refusal::Reason;
+use mesh_proto::text::truncated;
 use mesh_proto::wire::TraceId;
 
 use super::hosts;

@@ -17,8 +17,8 @@
 use std::sync::Arc;
 
 use mesh_config::snapshot::{SavedSnapshot, SharedFiles, SnapshotReport};
-use mesh_io::message::truncated;
 use mesh_proto::name::NodeName;
+use mesh_proto::text::truncated;
 
 use super::{LOG_TARGET, Snapshots, State};
 use crate::context::lifecycle::Closure;

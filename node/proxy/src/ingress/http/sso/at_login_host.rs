@@ -13,11 +13,11 @@ use mesh_config::api::sso::web::{
     self, CALLBACK_PATH, IssuedTicket, TicketRequest, WebStart, WebStartRequest, digest_of,
 };
 use mesh_config::{Backend, LoginUrl, Site, SsoAuth};
-use mesh_io::message::truncated;
 use mesh_link::dial::EarlyBytes;
 use mesh_proto::name::UserGroup;
 use mesh_proto::refusal::Reason;
 use mesh_proto::site::SiteTable;
+use mesh_proto::text::truncated;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
