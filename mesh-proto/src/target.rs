@@ -240,6 +240,26 @@ fn address_target(address: SocketAddr) -> Result<Target, String> {
     )))
 }
 
+/// Splits `host:port` without checking or normalizing the host, which is `text` if that has no port. An IPv6 address
+/// keeps its brackets and its zone.
+///
+/// This is for addresses that must stay as they were written. [`Target`] and [`DialAddress`](crate::tunnel::DialAddress)
+/// parse all others.
+#[doc(hidden)]
+#[must_use]
+pub fn split_port(text: &str) -> (&str, Option<u16>) {
+    text.rsplit_once(':')
+        .and_then(|(host, port)| Some((host, Some(port.parse().ok()?))))
+        .unwrap_or((text, None))
+}
+
+/// Removes the brackets of an IPv6 address from a host.
+#[doc(hidden)]
+#[must_use]
+pub fn without_brackets(host: &str) -> &str {
+    host.strip_circumfix('[', ']').unwrap_or(host)
+}
+
 /// The part of a target before its port.
 pub(crate) enum HostText<'a> {
     /// The text between brackets.

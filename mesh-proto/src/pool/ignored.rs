@@ -6,7 +6,7 @@
 use std::net::SocketAddr;
 
 use crate::labels;
-use crate::target::HostName;
+use crate::target::{HostName, split_port};
 
 labels! {
     /// Why a part of a list of members is ignored.
@@ -70,9 +70,8 @@ pub(super) fn is_address(text: &str) -> bool {
     if let Ok(address) = text.parse() {
         return can_be_dialled(address);
     }
-    text.rsplit_once(':').is_some_and(|(host, port)| {
-        host.parse::<HostName>().is_ok() && port.parse().is_ok_and(|port: u16| port != 0)
-    })
+    let (host, port) = split_port(text);
+    host.parse::<HostName>().is_ok() && port.is_some_and(|port| port != 0)
 }
 
 #[cfg(test)]

@@ -26,6 +26,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use hyper_util::client::legacy::connect::{Connected, Connection};
+use mesh_proto::target::split_port;
 pub use mesh_quic::udp::UDP_BUFFER_BYTES;
 pub use mesh_quic::udp::UdpBinding;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -221,9 +222,8 @@ pub async fn resolve_address(network: &dyn Network, address: &str) -> io::Result
     if let Ok(address) = address.parse() {
         return Ok(vec![address]);
     }
-    let (host, port) = address
-        .rsplit_once(':')
-        .and_then(|(host, port)| Some((host, port.parse().ok()?)))
-        .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "not host:port"))?;
+    let (host, Some(port)) = split_port(address) else {
+        return Err(io::Error::new(io::ErrorKind::InvalidInput, "not host:port"));
+    };
     network.resolve(host, port).await
 }

@@ -7,6 +7,7 @@ use std::path::Path;
 use clap::Args;
 use mesh_config::input::read_bounded;
 use mesh_proto::name::{Cluster, NodeName};
+use mesh_proto::tunnel::DialAddress;
 
 use super::ssh_options::{SshOptionArgs, SshOptions};
 use crate::client::identity::Login;
@@ -214,10 +215,11 @@ fn host_patterns(agents: &[String], cluster: &Cluster, proxies: &[String]) -> Ve
     patterns.push(format!("!*.*.{cluster}"));
     // A proxy's host must stay reachable while the mesh is down.
     for proxy in proxies {
-        let address = proxy.split_once("://").map_or(&**proxy, |(_, rest)| rest);
-        let host = address.split([':', '/']).next().unwrap_or_default();
-        let host = host.to_ascii_lowercase();
-        let label = host.strip_suffix(&format!(".{cluster}"));
+        let address = proxy.parse::<DialAddress>().ok();
+        let Some(host) = address.as_ref().and_then(DialAddress::host) else {
+            continue;
+        };
+        let label = host.as_str().strip_suffix(&format!(".{cluster}"));
         let pattern = format!("!{host}");
         if label.is_some_and(|label| label.parse::<NodeName>().is_ok())
             && !patterns.contains(&pattern)
@@ -241,6 +243,7 @@ mod tests {
         let proxies = [
             "proxy.example.com:7443",
             "proxy.example.com:7444",
+            "rooted.example.com.:7443",
             "https://LB.example.com/mesh",
             "proxy.example.org:7443",
             "[::1]:7443",
@@ -249,11 +252,11 @@ mod tests {
         let patterns = host_patterns(&["*".into()], &cluster, &proxies.map(String::from));
         assert_eq!(
             host_line(&patterns),
-            r#"Host *.example.com !*.*.example.com !proxy.example.com !lb.example.com !"*'*" !*/*"#
+            r#"Host *.example.com !*.*.example.com !proxy.example.com !rooted.example.com !lb.example.com !"*'*" !*/*"#
         );
         assert_eq!(
             patterns.join(","),
-            "*.example.com,!*.*.example.com,!proxy.example.com,!lb.example.com,!*'*,!*/*"
+            "*.example.com,!*.*.example.com,!proxy.example.com,!rooted.example.com,!lb.example.com,!*'*,!*/*"
         );
     }
 

@@ -4,7 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use mesh_proto::remedy::Remedy;
-use mesh_proto::target::HostName;
+use mesh_proto::target::{HostName, without_brackets};
 use serde_json::json;
 
 use super::acme::AcmeSettings;
@@ -354,10 +354,7 @@ impl IngressSection {
 
 /// Returns a host name in lower case, or an IP address without brackets.
 fn parse_host(check: &mut Checker<'_>, key: &str, text: &str) -> Option<String> {
-    let bare = text
-        .strip_prefix('[')
-        .and_then(|rest| rest.strip_suffix(']'));
-    if let Ok(address) = bare.unwrap_or(text).parse::<IpAddr>() {
+    if let Ok(address) = without_brackets(text).parse::<IpAddr>() {
         Some(address.to_string())
     } else if let Ok(name) = text.parse::<HostName>() {
         Some(name.to_string())

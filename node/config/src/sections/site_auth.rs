@@ -12,7 +12,7 @@ use mesh_proto::name::{InvalidName, NodeName, UserGroup};
 use mesh_proto::principal::Principal;
 use mesh_proto::remedy::Remedy;
 use mesh_proto::site::SiteTable;
-use mesh_proto::target::HostName;
+use mesh_proto::target::{HostName, split_port};
 use serde_json::json;
 
 use super::auth::{AuthMethod, IngressAuth, IngressAuthSection, load_tokens};
@@ -293,10 +293,8 @@ impl FromStr for LoginUrl {
     fn from_str(text: &str) -> Result<Self, String> {
         let parse = || {
             let authority = text.strip_prefix("https://")?.trim_end_matches('/');
-            let (host, port) = match authority.split_once(':') {
-                Some((host, port)) => (host, port.parse().ok().filter(|port| *port > 0)?),
-                None => (authority, HTTPS_PORT),
-            };
+            let (host, port) = split_port(authority);
+            let port = Some(port.unwrap_or(HTTPS_PORT)).filter(|port| *port > 0)?;
             let host = host.parse::<HostName>().ok()?.as_str().to_owned();
             Some(Self { host, port })
         };

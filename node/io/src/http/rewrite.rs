@@ -2,6 +2,7 @@
 //! Sites and shares both use it. Only a field that changes costs an allocation.
 
 use http::header::{Entry, HOST, HeaderMap, HeaderName, HeaderValue, ORIGIN, REFERER, REFRESH};
+use mesh_proto::target::split_port;
 
 /// The parts of an HTTP URL, as they were written.
 #[derive(Debug, Clone, Copy)]
@@ -182,14 +183,6 @@ fn map_as_latin1(value: &[u8], map: &dyn Fn(&str) -> Option<String>) -> Option<V
         .chars()
         .map(|character| u8::try_from(character).ok())
         .collect()
-}
-
-/// Splits `host:port`. An IPv6 address keeps its brackets.
-fn split_port(authority: &str) -> (&str, Option<u16>) {
-    authority
-        .rsplit_once(':')
-        .and_then(|(name, port)| Some((name, Some(port.parse().ok()?))))
-        .unwrap_or((authority, None))
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@ use data_encoding::BASE64;
 use http::header::{AUTHORIZATION, COOKIE, HOST, ORIGIN};
 use http::uri::Authority;
 use http::{HeaderMap, HeaderValue};
+use mesh_proto::target::without_brackets;
 
 /// The value of `WWW-Authenticate` that makes a browser show its dialog.
 pub const BASIC_CHALLENGE: &str =
@@ -13,10 +14,7 @@ pub const BASIC_CHALLENGE: &str =
 
 /// Returns whether a host name without a port is a loopback name or address.
 pub fn is_loopback_name(host: &str) -> bool {
-    let host = host
-        .strip_prefix('[')
-        .and_then(|host| host.strip_suffix(']'))
-        .unwrap_or(host);
+    let host = without_brackets(host);
     host.eq_ignore_ascii_case("localhost")
         || host
             .parse::<IpAddr>()

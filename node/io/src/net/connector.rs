@@ -7,6 +7,7 @@ use std::io;
 use std::net::SocketAddr;
 
 use futures_util::stream;
+use mesh_proto::target::{split_port, without_brackets};
 use rustls_pki_types::{InvalidDnsNameError, ServerName};
 use tokio_rustls::{TlsConnector, TlsStream};
 
@@ -85,8 +86,8 @@ pub async fn start_tls(
 }
 
 fn server_name(address: &str) -> Result<ServerName<'static>, InvalidDnsNameError> {
-    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-    ServerName::try_from(host.trim_matches(['[', ']']).to_owned())
+    let (host, _) = split_port(address);
+    ServerName::try_from(without_brackets(host).to_owned())
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@ use std::fmt;
 use std::net::SocketAddr;
 
 use mesh_io::net::race::Address;
+use mesh_proto::target::split_port;
 use mesh_proto::tunnel::{DialAddress, DialUrl};
 
 /// Where an address comes from, or what it is dialled for.
@@ -75,15 +76,12 @@ impl Remote {
     }
 
     pub fn port(&self) -> u16 {
-        let port = self.authority.rsplit(':').next();
-        port.and_then(|port| port.parse().ok()).unwrap_or(0)
+        split_port(&self.authority).1.unwrap_or(0)
     }
 
     /// Returns the host as it was written; an IPv6 address has brackets.
     pub(super) fn host(&self) -> &str {
-        self.authority
-            .rsplit_once(':')
-            .map_or(&self.authority, |(host, _)| host)
+        split_port(&self.authority).0
     }
 
     pub(super) fn is_tls(&self) -> bool {

@@ -11,6 +11,7 @@ use mesh_io::net::rewound::Rewound;
 use mesh_io::tasks::when_woken;
 use mesh_proto::actor::Actor;
 use mesh_proto::refusal::Reason;
+use mesh_proto::target::split_port;
 use tokio::io::AsyncWriteExt as _;
 
 use super::client_hello::{self, Opening};
@@ -163,7 +164,7 @@ impl Server {
             .advertise
             .iter()
             .chain(&quic.peer_advertise)
-            .filter_map(|address| address.rsplit_once(':'));
+            .map(|address| split_port(address));
         self.ingress.accepts_nodes()
             && name.is_none_or(|name| {
                 advertised.any(|(host, _)| host.trim_end_matches('.').eq_ignore_ascii_case(name))

@@ -11,6 +11,7 @@ use mesh_config::{ConfigFiles, DEFAULT_SIGNER, DenyList, Lifetimes, RoleSpec};
 use mesh_io::message::shell_word;
 use mesh_proto::name::{Cluster, NodeName};
 use mesh_proto::target::IpProtocol;
+use mesh_proto::tunnel::DialAddress;
 
 use super::host::{Host, Ownership};
 use super::issuer::Issuer;
@@ -244,13 +245,11 @@ fn deny_list(host: &Host, proxy: &NodeName) -> Option<Arc<DenyList>> {
 }
 
 fn default_cluster(address: &str) -> Option<Cluster> {
-    if address.parse::<SocketAddr>().is_ok() {
-        return None;
-    }
-    let host = address.rsplit_once(':')?.0.trim_end_matches('.');
+    let address: DialAddress = address.parse().ok()?;
+    let host = address.host()?.as_str();
     let (_, parent) = host.split_once('.')?;
     let domain = if parent.contains('.') { parent } else { host };
-    domain.to_ascii_lowercase().parse().ok()
+    domain.parse().ok()
 }
 
 /// Returns `None` if the key has been moved to another host, because a new CA would split the cluster.

@@ -7,7 +7,8 @@ use mesh_config::AdminListen;
 use mesh_os::Feature;
 use mesh_os::socket_dir::PATH_BYTES_MAX;
 use mesh_proto::name::NodeName;
-use mesh_proto::target::IpProtocol;
+use mesh_proto::target::{IpProtocol, without_brackets};
+use mesh_proto::tunnel::DialAddress;
 
 use super::allow::with_additions;
 use super::host::{Host, Ownership, SHARED_DIR};
@@ -49,12 +50,12 @@ pub(super) fn public_address(text: &str, ipv6: bool) -> Result<(String, SocketAd
     };
     let addresses = identity::proxies(&[text.to_owned()]).map_err(|_| invalid())?;
     let address = addresses.concat();
-    let port = address
-        .rsplit_once(':')
-        .filter(|_| !address.contains('/'))
-        .and_then(|(_, port)| port.parse::<u16>().ok())
-        .ok_or_else(invalid)?;
-    let listen = if ipv6 || address.starts_with('[') {
+    let parsed: DialAddress = address.parse().map_err(|_| invalid())?;
+    if parsed.url().is_some() {
+        return Err(invalid());
+    }
+    let port = parsed.port();
+    let listen = if ipv6 || parsed.ip().is_some_and(|ip| ip.is_ipv6()) {
         SocketAddr::from((Ipv6Addr::UNSPECIFIED, port))
     } else {
         SocketAddr::from((Ipv4Addr::UNSPECIFIED, port))
@@ -92,7 +93,7 @@ pub(super) fn proxy_addresses(
 /// Returns the host of `HOST:PORT`, or of a URL.
 pub(super) fn host_of(address: &str) -> Option<String> {
     let address: http::Uri = address.parse().ok()?;
-    Some(address.host()?.trim_matches(['[', ']']).to_owned())
+    Some(without_brackets(address.host()?).to_owned())
 }
 
 /// Adds the state directory, the unit and the main config, in which `settings` follow the join file. Call it last: the

@@ -7,6 +7,7 @@ use futures_util::StreamExt as _;
 use futures_util::stream;
 use mesh_config::{IngressConfig, IngressProtocol, ListenRange, NodeSpec, ProxyConfig};
 use mesh_proto::remedy::Remedy;
+use mesh_proto::target::split_port;
 use mesh_proto::tunnel::DialAddress;
 use tokio::time::{Instant, timeout_at};
 
@@ -98,8 +99,8 @@ pub(crate) async fn check_ipv6<C>(
 /// Returns the host of an advertised address. A URL leads to a load balancer instead.
 fn direct_host(address: &str) -> Option<String> {
     let is_url = address.parse::<DialAddress>().ok()?.url().is_some();
-    let (host, _) = address.rsplit_once(':').filter(|_| !is_url)?;
-    Some(host.to_owned())
+    let (host, _) = split_port(address);
+    (!is_url).then(|| host.to_owned())
 }
 
 /// Whether the clients of other hosts connect to this ingress themselves, and find no IPv6 at its port.

@@ -9,7 +9,7 @@ use futures_util::stream;
 use mesh_config::store_url::StoreUrl;
 use mesh_config::{HttpProxy, NodeConfig, TransportMode, TransportSettings};
 use mesh_io::net::resolve_address;
-use mesh_proto::target::Target;
+use mesh_proto::target::{Target, split_port};
 use mesh_proto::tunnel::DialAddress;
 
 use super::{CONCURRENCY, Finding, Health, NETWORK};
@@ -89,7 +89,7 @@ async fn resolve_to_text(address: &str) -> Result<String, String> {
 }
 
 fn failed(address: &str, key: &str, why: &str) -> Finding {
-    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+    let (host, _) = split_port(address);
     Finding::error(
         "name",
         format!("{address} cannot be resolved: {why}"),

@@ -7,6 +7,7 @@ use std::str::FromStr;
 use http::uri::{Authority, PathAndQuery};
 use mesh_proto::HostName;
 use mesh_proto::site::SiteTable;
+use mesh_proto::target::without_brackets;
 use serde_json::Value;
 
 use super::{IngressConfig, Site, SiteDestination, SiteSection};
@@ -65,7 +66,7 @@ impl FromStr for RedirectUrl {
             port if port.contains('@') => return Err(FORM),
             _ => parsed.port_u16().filter(|port| *port != 0).ok_or(FORM)?,
         };
-        let host = match parsed.host().trim_matches(['[', ']']).parse() {
+        let host = match without_brackets(parsed.host()).parse() {
             Ok(IpAddr::V4(address)) => address.to_string(),
             Ok(IpAddr::V6(address)) => format!("[{address}]"),
             Err(_) => HostName::from_str(parsed.host())
@@ -131,7 +132,7 @@ impl Site {
     /// A wildcard does not redirect the host of its own URL, which may be served elsewhere.
     pub fn location(&self, host: &str, requested: &str) -> Option<String> {
         let url = self.redirect()?;
-        let is_excluded = self.is_wildcard() && url.host.trim_matches(['[', ']']) == host;
+        let is_excluded = self.is_wildcard() && without_brackets(&url.host) == host;
         (!is_excluded).then(|| format!("{}{}", url.origin, url.map_path(&self.path, requested)))
     }
 

@@ -8,6 +8,7 @@ use certs::pinned::KeyDigest;
 use data_encoding::BASE64;
 use http::HeaderValue;
 use http::uri::Authority;
+use mesh_proto::target::without_brackets;
 use rustls::pki_types::ServerName;
 
 use super::Site;
@@ -128,9 +129,7 @@ pub(super) fn parse_tls_name(
 
 pub(super) fn tls_name_of(host: &HeaderValue) -> Option<ServerName<'static>> {
     let authority = Authority::try_from(host.as_bytes()).ok()?;
-    authority
-        .host()
-        .trim_matches(['[', ']'])
+    without_brackets(authority.host())
         .to_owned()
         .try_into()
         .ok()

@@ -11,6 +11,7 @@ use http::Version;
 use http::header::{HOST, HeaderMap, HeaderValue, ORIGIN};
 use http::uri::Authority;
 use mesh_io::http::web;
+use mesh_proto::target::without_brackets;
 
 /// The host names of an ingress.
 #[derive(Debug, Clone)]
@@ -147,10 +148,7 @@ pub(super) fn host_of(
 
 /// Normalizes a host name or address: lower case, without brackets and final dot.
 fn normalize(host: &str) -> String {
-    let bare = host
-        .strip_prefix('[')
-        .and_then(|host| host.strip_suffix(']'))
-        .unwrap_or(host);
+    let bare = without_brackets(host);
     match bare.parse::<IpAddr>() {
         Ok(ip) => ip.to_canonical().to_string(),
         Err(_) => bare.strip_suffix('.').unwrap_or(bare).to_ascii_lowercase(),
