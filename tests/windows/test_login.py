@@ -9,6 +9,7 @@ import struct
 from pathlib import Path
 
 import fleet
+import kubectl
 import programs
 from processes import free_port
 from programs import LINUX, PUBLIC, TESTS, WINDOWS, WINE, WORK, eventually, run
@@ -97,6 +98,7 @@ class ByFile(fleet.Case):
         watch.assert_exits()
 
     def test_kube_login(self):
+        self.enterContext(kubectl.installed())
         self.start_agent_in_a_pod()
         self.mesh("login", "alice.join")
         printed = self.mesh("kube", "login", self.name).out
@@ -127,6 +129,7 @@ class ByFile(fleet.Case):
         run(*NEW_CERTIFICATE, "-subj", "/CN=api", "-keyout", "api.key", "-out", "api.crt", *extensions, cwd=self.dir)
         (account / "ca.crt").write_bytes((self.dir / "api.crt").read_bytes())
         (account / "token").write_text("agent-token")
+        (account / "namespace").write_text("mesh")
         self.start("python3", TESTS / "system/login/kube_api.py", 6443).wait_for("listening")
         fleet.bundle("agent", self.name, self.dir)
         self.write_config('[[kubernetes.access]]\nwho = ["user:alice"]\ngroups = ["admins"]')

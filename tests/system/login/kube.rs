@@ -1,8 +1,11 @@
 //! `service:kube`, the ingress for users, and `mesh kube login`, with a fake API server.
 
+mod kubeconfig;
+
 use std::fs;
 use std::io::Write as _;
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::process::{ChildStdin, Command};
 
 use anyhow::{Context as _, ensure};
@@ -40,7 +43,8 @@ groups = ["viewers"]
 
 /// Gives its arguments the files of a pod's service account.
 const POD: &str = r#"mount -t tmpfs tmpfs /var/run; account=/var/run/secrets/kubernetes.io/serviceaccount
-mkdir -p $account; cp api.crt $account/ca.crt; echo agent-token >$account/token; exec "$@""#;
+mkdir -p $account; cp api.crt $account/ca.crt; printf agent-token >$account/token
+printf mesh >$account/namespace; exec "$@""#;
 
 #[test]
 fn kubernetes_sees_the_user_of_each_request() -> Result {
@@ -113,9 +117,9 @@ fn groups_and_single_sign_on_reach_kubernetes_through_a_grant() -> Result {
         );
     }
     let (dir, proxy) = (kube.fleet.dir().display(), kube.fleet.proxies[0].quic);
-    let line = format!("kube login prod --identity {dir}/oncall.pem --proxy {proxy}");
-    Account::new()?.mesh(&line, 0, "as mesh:sso-dan")?;
-    Ok(())
+    let account = Account::new()?;
+    let line = format!("--identity {dir}/oncall.pem --proxy {proxy}");
+    expect(&mut kube_login(&account, &line)?, 0, "as mesh:sso-dan")
 }
 
 #[test]
@@ -227,7 +231,11 @@ fn the_ingress_for_users_presents_the_renewed_certificate() -> Result {
 fn kube_login_writes_a_context_whose_plugin_renews() -> Result {
     let (kube, account) = (Kube::start()?, Account::new()?);
     account.login(&overdue(&kube.fleet)?)?;
-    account.mesh("kube login prod --namespace shop", 0, "as mesh:alice")?;
+    expect(
+        &mut kube_login(&account, "--namespace shop")?,
+        0,
+        "as mesh:alice",
+    )?;
     let text = fs::read_to_string(account.home().join(".kube/config"))?;
     let config: Value = serde_saphyr::from_str(&text)?;
     assert_eq!(config["current-context"], "prod.test.example.com");
@@ -262,60 +270,6 @@ fn kube_login_writes_a_context_whose_plugin_renews() -> Result {
     Ok(())
 }
 
-/// The expected values are those that `kubectl config view` prints.
-#[test]
-fn kube_login_reads_files_as_kubectl_does() -> Result {
-    let (kube, account) = (Kube::start()?, Account::new()?);
-    account.login(&bundle(&kube.fleet, "user", "alice")?)?;
-    fs::create_dir(account.home().join(".kube"))?;
-    let path = account.home().join(".kube/config");
-    let login = |bytes: &[u8], code, message| -> Result<String> {
-        fs::write(&path, bytes)?;
-        account.mesh("kube login prod", code, message)?;
-        Ok(fs::read_to_string(&path)?)
-    };
-    let utf16 = |unit: fn(u16) -> [u8; 2]| -> Vec<u8> {
-        "\u{feff}x: ü\r\n".encode_utf16().flat_map(unit).collect()
-    };
-    let aliases = format!("a: &a 1\nx: [{}]", "*a,".repeat(120));
-    for (bytes, expected) in [
-        (utf16(u16::to_le_bytes), json!("ü")),
-        (utf16(u16::to_be_bytes), json!("ü")),
-        ("\u{feff}{\"x\": 1, \"kind\": null}".into(), json!(1)),
-        ("%YAML 1.1\n---\nx: 1\nx: 1\nkind: ''".into(), json!(1)),
-        (aliases.into(), json!(vec![1; 120])),
-        (
-            "x: {<<: [{a: 1}, {a: 2, b: 2}], b: 3}".into(),
-            json!({"a": 1, "b": 3}),
-        ),
-        (
-            "x: [010, y, yEs, 1e999, 0-1, !!str 1]".into(),
-            json!([8, true, "yEs", "1e999", "0-1", "1"]),
-        ),
-    ] {
-        let config: Value = serde_saphyr::from_str(&login(&bytes, 0, "selected")?)?;
-        assert_eq!(config["x"], expected);
-    }
-    for later in ["\n---\n", "\n--- # old\nusers: [\n", "\n...\ntext"] {
-        let text = login(format!("x: 1{later}").as_bytes(), 0, "selected")?;
-        assert!(
-            text.contains("mesh:prod") && text.ends_with(later),
-            "{text}"
-        );
-    }
-    for (number, old) in (1..).zip(["x: 1\nx: 2", "x: 1\n<<: {x: 2}", "{\"x\": 2}\n{\"x\": 1}"]) {
-        let config: Value = serde_saphyr::from_str(&login(old.as_bytes(), 0, "config.backup-")?)?;
-        assert_eq!(config["x"], 2);
-        let backup = path.with_extension(format!("backup-{number}"));
-        assert_eq!(fs::read_to_string(backup)?, old);
-    }
-    let large = format!("a: &a {}\nx: [{}]", "a".repeat(100_000), "*a,".repeat(1000));
-    for (text, message) in [(large, "aliases"), ("- ".repeat(200), "nesting")] {
-        assert_eq!(login(text.as_bytes(), 1, message)?, text);
-    }
-    Ok(())
-}
-
 #[test]
 fn the_plugin_is_the_link_through_which_the_program_was_started() -> Result {
     let (kube, account) = (Kube::start()?, Account::new()?);
@@ -326,7 +280,7 @@ fn the_plugin_is_the_link_through_which_the_program_was_started() -> Result {
     for typed in ["\"$HOME/mesh\"", "./mesh", ".config/../mesh"] {
         let mut shell = Command::new("/bin/sh");
         shell.env_clear().env("HOME", &home).current_dir(&home);
-        shell.env("PATH", "/nonexistent");
+        shell.env("PATH", directory_of_kubectl()?);
         programs::run(shell.args(["-c", &format!("{typed} kube login prod")]))?.must()?;
         let text = fs::read_to_string(home.join(".kube/config"))?;
         let config: Value = serde_saphyr::from_str(&text)?;
@@ -341,11 +295,12 @@ fn kube_login_warns_of_a_host_that_the_ingress_refuses() -> Result {
     let (kube, account) = (Kube::start()?, Account::new()?);
     account.login(&bundle(&kube.fleet, "user", "alice")?)?;
     // This address leads to the loopback ingress, which does not serve it as a name.
-    let line = format!(
-        "kube login prod --server https://0.0.0.0:{}",
-        kube.ingress.port()
-    );
-    account.mesh(&line, 0, "does not serve the Host").map(drop)
+    let line = format!("--server https://0.0.0.0:{}", kube.ingress.port());
+    expect(
+        &mut kube_login(&account, &line)?,
+        0,
+        "does not serve the Host",
+    )
 }
 
 #[test]
@@ -362,6 +317,29 @@ fn kube_login_names_the_missing_config() -> Result {
     account
         .mesh("kube login a1", 1, "auth = { users = true }")
         .map(drop)
+}
+
+/// Returns `mesh kube login prod OPTIONS`, with kubectl in its `PATH`.
+fn kube_login(account: &Account, options: &str) -> Result<Command> {
+    let mut command = account.command(format!("kube login prod {options}").trim_end())?;
+    command.env("PATH", directory_of_kubectl()?);
+    Ok(command)
+}
+
+fn directory_of_kubectl() -> Result<PathBuf> {
+    Ok(programs::find("kubectl")?.with_file_name(""))
+}
+
+/// Runs a command, which must exit with `code` and print `expected`.
+fn expect(command: &mut Command, code: i32, expected: &str) -> Result {
+    let finished = programs::run(command)?;
+    let output = finished.text() + &finished.stderr;
+    ensure!(
+        finished.code() == Some(code) && output.contains(expected),
+        "{command:?}: {}, expected {code} and `{expected}`: {output}",
+        finished.status
+    );
+    Ok(())
 }
 
 /// A proxy with an ingress for users, the agent `prod` in a pod, and its API server.

@@ -3,7 +3,7 @@
 use mesh_io::clock::WallClock;
 use mesh_link::renewal;
 use mesh_user::LoginEnd;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::UserArgs;
 use crate::client::identity::{self, Logins, UserIdentity};
@@ -12,10 +12,17 @@ use crate::terminal::error::CliError;
 use crate::terminal::print::print;
 use crate::terminal::program;
 
-const API_VERSION: &str = "client.authentication.k8s.io/v1";
+pub(super) const API_VERSION: &str = "client.authentication.k8s.io/v1";
 
 /// How long a client keeps a certificate whose renewal is overdue, before it runs the plugin again.
 const OVERDUE_CACHE_SECS: i64 = 300;
+
+/// The command with which kubectl gets the user's certificate.
+#[derive(Debug)]
+pub(super) struct Plugin {
+    pub(super) command: String,
+    pub(super) args: Vec<String>,
+}
 
 pub(super) fn run(args: &UserArgs) -> Result<(), CliError> {
     let logins = Logins::of_user();
@@ -49,7 +56,7 @@ pub(super) fn run(args: &UserArgs) -> Result<(), CliError> {
 }
 
 /// Returns the `exec` of a kubeconfig's user. It depends neither on the environment nor on the selected login.
-pub(super) fn exec_config(identity: &UserIdentity, proxies: &[String]) -> Result<Value, CliError> {
+pub(super) fn exec_config(identity: &UserIdentity, proxies: &[String]) -> Result<Plugin, CliError> {
     let no_path = |error| CliError::Failed(format!("cannot determine an absolute path: {error}"));
     let text = |path: &std::path::Path| {
         path.to_str().map(str::to_owned).ok_or_else(|| {
@@ -66,12 +73,16 @@ pub(super) fn exec_config(identity: &UserIdentity, proxies: &[String]) -> Result
     } else {
         String::new()
     };
-    Ok(json!({
-        "apiVersion": API_VERSION,
-        "command": text(&program::path().map_err(no_path)?)?,
-        "args": ["kube", "credential", "--identity", text(file.path())?, format!("--proxy={proxies}")],
-        "interactiveMode": "Never",
-    }))
+    Ok(Plugin {
+        command: text(&program::path().map_err(no_path)?)?,
+        args: vec![
+            "kube".into(),
+            "credential".into(),
+            "--identity".into(),
+            text(file.path())?,
+            format!("--proxy={proxies}"),
+        ],
+    })
 }
 
 /// Returns when a client that keeps running must run the plugin again, so that it renews before the expiry.

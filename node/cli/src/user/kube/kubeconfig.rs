@@ -1,12 +1,10 @@
-//! Merges a context into a kubeconfig. Like `kubectl config`, it keeps all other values, but not comments.
+//! Adds a context to a kubeconfig, with `kubectl config`.
 //!
-//! The file can be YAML or JSON, in UTF-8 or UTF-16. It is written in UTF-8 with the mode 0600, and with its aliases
-//! expanded. As for kubectl, only the first YAML document and the last value of a repeated key count. Later documents
-//! stay unchanged. If the rewrite would drop a value that kubectl ignores, as after `cat a b > config`, the old text is
-//! first saved as `config.backup-1`, or under the next free number.
+//! kubectl changes a copy, which then replaces the file. On the file itself, a failure would leave half a context, and
+//! concurrent logins would lose each other's entries. kubectl would also shorten the path of a plugin beside the file
+//! to its bare name, and later search for that in the `PATH`.
 
-mod document;
-mod yaml;
+mod kubectl;
 
 use std::fs::{self, File};
 use std::io;
@@ -16,21 +14,20 @@ use std::time::Duration;
 use anyhow::{Context as _, anyhow, bail, ensure};
 use certs::atomic::{self, Durability, FileAccess};
 use mesh_config::input::read_bounded;
-use serde_json::{Map, Value, json};
+use serde_json::Value;
 use tempfile::TempPath;
 
-use self::document::KubeconfigDocument;
+use self::kubectl::KubectlConfig;
+use super::credential::{self, Plugin};
 use crate::terminal::error::CliError;
-use crate::terminal::print::remark;
 
 const SELECTION: &str = "current-context";
 
 /// The size limit of a kubeconfig, in bytes.
 const FILE_BYTES_MAX: u64 = 16 << 20;
 
-const BACKUPS_MAX: u32 = 100;
 const LINKS_MAX: usize = 40;
-const LOCK_ATTEMPTS_MAX: u32 = 30;
+const LOCK_ATTEMPTS_MAX: u32 = 300;
 const LOCK_RETRY: Duration = Duration::from_millis(100);
 
 /// A context, with its cluster and its user.
@@ -42,13 +39,13 @@ pub(super) struct Context {
     pub(super) trust: Option<ProxyTrust>,
     /// `None` keeps that of an earlier login.
     pub(super) namespace: Option<String>,
-    pub(super) exec: Value,
+    pub(super) exec: Plugin,
 }
 
 /// How kubectl verifies the certificate of a proxy.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct ProxyTrust {
-    /// PEM in Base64.
+    /// In PEM.
     pub(super) authorities: String,
     pub(super) server_name: String,
 }
@@ -82,37 +79,34 @@ pub(super) async fn store<'a>(
     let existing = files.iter().find(|path| path.exists());
     let first = existing.or(files.first());
     let first = first.ok_or_else(|| CliError::Usage("no kubeconfig is named".into()))?;
+
     let mut previous = None;
-    for file in files {
-        if let Ok(config) = read(file).and_then(|text| parse(&text)) {
-            context
-                .check_name(&config)
-                .map_err(|error| failed(file, error))?;
-            if previous.is_none() && context.has_entry_in(&config) {
-                previous = Some(file);
-            }
+    let mut is_selected = false;
+    for file in files.iter().filter(|file| file.is_file()) {
+        let config = kubectl::view(file).await;
+        let config = config.map_err(|error| failed(file, error))?;
+        context
+            .check_name(&config)
+            .map_err(|error| failed(file, error))?;
+        if previous.is_none() && context.has_entry_in(&config) {
+            previous = Some((file, config.clone()));
         }
+        is_selected |= file == first && config[SELECTION] == context.name;
     }
-    let path = previous.unwrap_or(first);
-    let select = |config: &mut Map<String, Value>| {
-        config.insert(SELECTION.into(), json!(context.name));
-    };
-    let stored = update(path, |config| {
+    let (path, old) = previous.unwrap_or((first, Value::Null));
+
+    let stored = update(path, async |copy| {
+        context.write(copy, &old).await?;
         if path == first {
-            select(config);
+            context.select(copy).await?;
         }
-        context.merge_into(config)
+        Ok(())
     });
     stored.await.map_err(|error| failed(path, error))?;
-    // A rewrite would cost that file its comments, and it may be read-only.
-    let is_selected = read(first)
-        .and_then(|text| parse(&text))
-        .is_ok_and(|config| config.get(SELECTION) == Some(&json!(context.name)));
-    if !is_selected {
-        let selected = update(first, |config| {
-            select(config);
-            Ok(())
-        });
+
+    // A needless change would cost the first file its comments, and it may be read-only.
+    if path != first && !is_selected {
+        let selected = update(first, async |copy| context.select(copy).await);
         selected.await.map_err(|error| failed(first, error))?;
     }
     Ok(path)
@@ -124,138 +118,124 @@ impl Context {
         format!("mesh:{}", self.name)
     }
 
-    fn has_entry_in(&self, config: &Map<String, Value>) -> bool {
-        let has = |list: &str, name: &str| {
-            let entries = config.get(list).and_then(Value::as_array);
-            entries.is_some_and(|entries| entries.iter().any(|entry| entry["name"] == name))
-        };
+    fn has_entry_in(&self, config: &Value) -> bool {
         let name = self.entry_name();
-        has("contexts", &self.name) || has("clusters", &name) || has("users", &name)
+        entry(config, "context", &self.name).is_some()
+            || entry(config, "cluster", &name).is_some()
+            || entry(config, "user", &name).is_some()
     }
 
     /// Rejects a context of the same name that no login has written.
-    fn check_name(&self, config: &Map<String, Value>) -> anyhow::Result<()> {
-        let contexts = config.get("contexts").and_then(Value::as_array);
-        let is_foreign = |entry: &Value| {
-            entry["name"] == self.name && entry["context"]["cluster"] != self.entry_name()
-        };
+    fn check_name(&self, config: &Value) -> anyhow::Result<()> {
+        let context = entry(config, "context", &self.name);
         ensure!(
-            !contexts.is_some_and(|contexts| contexts.iter().any(is_foreign)),
+            context.is_none_or(|context| context["cluster"] == self.entry_name()),
             "the context {} exists, and belongs to another cluster: choose a name with --context",
             self.name
         );
         Ok(())
     }
 
-    fn merge_into(&self, config: &mut Map<String, Value>) -> anyhow::Result<()> {
-        self.check_name(config)?;
+    /// Writes the three entries, and keeps the settings that the user has added to them. `old` has the file's values.
+    async fn write(&self, file: &Path, old: &Value) -> anyhow::Result<()> {
         let name = self.entry_name();
-        let cluster = entry(config, "cluster", &name)?;
-        cluster.insert("server".into(), self.server.as_str().into());
-        if let Some(trust) = &self.trust {
-            // kubectl rejects both beside the data.
-            cluster.remove("certificate-authority");
-            cluster.remove("insecure-skip-tls-verify");
-            cluster.insert(
-                "certificate-authority-data".into(),
-                json!(trust.authorities),
-            );
-            cluster.insert("tls-server-name".into(), json!(trust.server_name));
-        } else if cluster.remove("tls-server-name").is_some() {
-            cluster.remove("certificate-authority-data");
-        }
+        self.write_cluster(file, old).await?;
 
-        entry(config, "user", &name)?.insert("exec".into(), self.exec.clone());
+        KubectlConfig::new(file, "set-credentials")
+            .flag("exec-api-version", credential::API_VERSION)
+            .flag("exec-command", &self.exec.command)
+            .list_flag("exec-arg", &self.exec.args)
+            .flag("exec-interactive-mode", "Never")
+            .run(&[&name])
+            .await?;
 
-        let context = entry(config, "context", &self.name)?;
-        context.insert("cluster".into(), json!(name));
-        context.insert("user".into(), json!(name));
+        let mut set_context = KubectlConfig::new(file, "set-context")
+            .flag("cluster", &name)
+            .flag("user", &name);
         if let Some(namespace) = &self.namespace {
-            context.insert("namespace".into(), json!(namespace));
+            set_context = set_context.flag("namespace", namespace);
         }
-        Ok(())
+        set_context.run(&[&self.name]).await.map(drop)
+    }
+
+    async fn write_cluster(&self, file: &Path, old: &Value) -> anyhow::Result<()> {
+        let name = self.entry_name();
+        let had_trust = entry(old, "cluster", &name).is_some_and(|cluster| {
+            cluster["tls-server-name"].is_string()
+                && cluster["certificate-authority-data"].is_string()
+        });
+        // Empty values remove the trust of an earlier login. A CA that the user has added stays.
+        let no_trust = ProxyTrust::default();
+        let trust = self.trust.as_ref().or(had_trust.then_some(&no_trust));
+
+        let mut set_cluster = KubectlConfig::new(file, "set-cluster").flag("server", &self.server);
+        if let Some(trust) = trust {
+            let authorities = file.with_file_name("ca.pem");
+            fs::write(&authorities, &trust.authorities)
+                .context("cannot write the CA for kubectl")?;
+            set_cluster = set_cluster
+                .flag("certificate-authority", &authorities)
+                .flag("embed-certs", "true")
+                .flag("tls-server-name", &trust.server_name);
+        }
+        set_cluster.run(&[&name]).await.map(drop)
+    }
+
+    /// `use-context` would refuse a context of another file.
+    async fn select(&self, file: &Path) -> anyhow::Result<()> {
+        let set = KubectlConfig::new(file, "set");
+        set.run(&[SELECTION, &self.name]).await.map(drop)
     }
 }
 
-/// Returns the settings of the cluster, user or context `name`, which it adds if necessary.
-fn entry<'a>(
-    config: &'a mut Map<String, Value>,
-    kind: &str,
-    name: &str,
-) -> anyhow::Result<&'a mut Map<String, Value>> {
-    let invalid = || anyhow!("`{kind}s` is not a list of {kind}s: correct the file");
-    let list = config.entry(format!("{kind}s")).or_insert(Value::Null);
-    if list.is_null() {
-        *list = json!([]);
-    }
-    let list = list.as_array_mut().ok_or_else(invalid)?;
-    let index = list.iter().position(|entry| entry["name"] == name);
-    let entry = match index {
-        Some(index) => &mut list[index],
-        None => list.push_mut(json!({ "name": name })),
-    };
-    let settings = &mut entry[kind];
-    if settings.is_null() {
-        *settings = json!({});
-    }
-    settings.as_object_mut().ok_or_else(invalid)
+/// Returns the settings of the cluster, user or context `name`.
+fn entry<'a>(config: &'a Value, kind: &str, name: &str) -> Option<&'a Value> {
+    let entries = config[format!("{kind}s")].as_array()?;
+    let entry = entries.iter().find(|entry| entry["name"] == name)?;
+    Some(&entry[kind])
 }
 
+/// Replaces the file with a copy that `edit` has changed. The copy is alone in a temporary directory.
 async fn update(
     path: &Path,
-    edit: impl FnOnce(&mut Map<String, Value>) -> anyhow::Result<()>,
+    edit: impl AsyncFnOnce(&Path) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
+    const UNWRITABLE: &str = "cannot write it; name another file with --kubeconfig";
+    ensure!(
+        !path.exists() || path.is_file(),
+        "is not a regular file: name one with --kubeconfig"
+    );
     let file = follow_links(path)?;
     let directory = file.parent().context("is not a file")?;
     mesh_os::fs::create_private_dir_all(directory).context("cannot create its directory")?;
     let _lock = lock(path).await?;
-    let old_text = read(&file)?;
-    let mut document = KubeconfigDocument::parse(&old_text)?;
-    edit(&mut document.config)?;
-    let text = document.to_text()?;
+
+    // The copy has the user's credentials, so it stays beside the file.
+    let temporary = tempfile::tempdir_in(directory).context(UNWRITABLE)?;
+    let copy = temporary.path().join("config");
+    atomic::write(
+        &copy,
+        &read(&file)?,
+        FileAccess::Private,
+        Durability::Unsynced,
+    )
+    .context(UNWRITABLE)?;
+    edit(&copy).await?;
+
     // Under sudo, the file must keep its owner.
     let old = file.metadata();
     let access = old
         .as_ref()
         .map_or(FileAccess::Private, FileAccess::PrivateToOwnerOf);
-    if document.omits_values {
-        let backup = back_up(&file, &old_text, access)?;
-        remark(&format!(
-            "note: {} has values that kubectl ignores, such as those of a repeated key: they remain only in {}\n",
-            path.display(),
-            backup.display()
-        ));
-    }
-    atomic::write(&file, text.as_bytes(), access, Durability::Content)
-        .context("cannot write it; name another file with --kubeconfig")
-}
-
-/// Writes `text` to a new file beside `file`, and returns its path.
-fn back_up(file: &Path, text: &str, access: FileAccess<'_>) -> anyhow::Result<PathBuf> {
-    let backup = (1..=BACKUPS_MAX)
-        .map(|number| file.with_added_extension(format!("backup-{number}")))
-        .find(|path| path.symlink_metadata().is_err())
-        .context("has too many backups beside it: remove some")?;
-    atomic::write(&backup, text.as_bytes(), access, Durability::Content)
-        .context("cannot write its backup; name another file with --kubeconfig")?;
-    Ok(backup)
-}
-
-fn parse(text: &str) -> anyhow::Result<Map<String, Value>> {
-    Ok(KubeconfigDocument::parse(text)?.config)
+    atomic::write(&file, &read(&copy)?, access, Durability::Content).context(UNWRITABLE)
 }
 
 /// A missing file is empty.
-fn read(path: &Path) -> anyhow::Result<String> {
+fn read(path: &Path) -> anyhow::Result<Vec<u8>> {
     if matches!(path.try_exists(), Ok(false)) {
-        return Ok(String::new());
+        return Ok(Vec::new());
     }
-    ensure!(
-        path.is_file(),
-        "is not a regular file: name one with --kubeconfig"
-    );
-    let bytes = read_bounded(path, FILE_BYTES_MAX).map_err(|error| anyhow!(error.what))?;
-    document::decode(bytes)
+    read_bounded(path, FILE_BYTES_MAX).map_err(|error| anyhow!(error.what))
 }
 
 /// Returns the absolute path of the file behind `path`, which need not exist.
@@ -290,6 +270,3 @@ async fn lock(path: &Path) -> anyhow::Result<TempPath> {
         lock.display()
     )
 }
-
-#[cfg(test)]
-mod tests;

@@ -9,7 +9,6 @@ use anyhow::ensure;
 use bytes::Bytes;
 use certs::Credentials;
 use clap::Args;
-use data_encoding::BASE64;
 use http::Uri;
 use http::header::HOST;
 use http_body_util::Full;
@@ -94,7 +93,7 @@ pub(super) fn run(args: &LoginArgs) -> Result<(), CliError> {
             namespace: args.namespace.as_ref().map(NodeName::to_string),
             exec,
         };
-        let path = kubeconfig::store(&files, &context).await?;
+        let path = Box::pin(kubeconfig::store(&files, &context)).await?;
         let tested = timeout(PROBE_TIMEOUT, probe(&context, &identity.credentials)).await;
         if let Err(why) = tested.unwrap_or_else(|elapsed| Err(elapsed.into())) {
             remark(&format!(
@@ -251,7 +250,7 @@ async fn probe(context: &Context, credentials: &Credentials) -> anyhow::Result<(
 
 fn proxy_trust(credentials: &Credentials) -> ProxyTrust {
     ProxyTrust {
-        authorities: BASE64.encode(credentials.authorities_pem().as_bytes()),
+        authorities: credentials.authorities_pem(),
         server_name: certs::proxy_dns_name(&credentials.identity().cluster),
     }
 }
