@@ -53,7 +53,8 @@ class Handler(BaseHTTPRequestHandler):
             and name in rule.get("resourceNames", [name])
             for rule in json.loads(Path("role.json").read_text())["rules"]
         ):
-            return self.send_error(403)
+            # The message of a refusal can quote an object.
+            return self.send_error(403, explain="opensesame")
         pod, _, subresource = name.partition("/")
         if subresource == "ephemeralcontainers":
             return kubelet.patch(self, pod)

@@ -18,6 +18,8 @@ use parking_lot::Mutex;
 use prometheus::IntCounter;
 use tokio::sync::watch;
 use tokio::time::Instant;
+use tracing::{Level, Metadata};
+use tracing_subscriber::filter::filter_fn;
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{EnvFilter, Layer, Registry, fmt, reload};
@@ -133,6 +135,7 @@ impl Log {
         };
         tracing_subscriber::registry()
             .with(WithH2Events(filter))
+            .with(filter_fn(|event| !has_payload(event)))
             .with(lines)
             .try_init()?;
         Ok(Self {
@@ -232,4 +235,11 @@ impl Log {
     pub fn last_lines(&self) -> LastLines {
         self.recent.lines()
     }
+}
+
+/// Returns whether an event of a library has the data of a connection, which no filter may enable.
+///
+/// tungstenite traces each message of a WebSocket. Those between an agent and a pod carry files and requests in clear.
+fn has_payload(event: &Metadata<'_>) -> bool {
+    *event.level() == Level::TRACE && event.target().starts_with("tungstenite")
 }

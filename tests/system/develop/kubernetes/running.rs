@@ -85,11 +85,7 @@ fn a_watch_resumes_after_its_server_has_vanished() -> Result {
 fn a_sidecar_answers_after_a_half_close() -> Result {
     let (mut office, _server) = start()?;
     office.reconfigure("secrets_for", "pod_ports = [6432]\nsecrets_for")?;
-    let path = office.shared.dir().join("role.json");
-    let mut role: Value = serde_json::from_slice(&fs::read(&path)?)?;
-    let rule = json!({"apiGroups": [""], "resources": ["pods"], "verbs": ["get"]});
-    role["rules"].as_array_mut().unwrap().push(rule);
-    fs::write(path, role.to_string())?;
+    allow_port_forwarding(&office)?;
     let client = "import socket
 client = socket.create_connection(('127.0.0.1', 6432))
 client.sendall(b'ping')
@@ -122,6 +118,52 @@ fn a_new_session_has_the_current_pod_without_the_right_to_watch() -> Result {
         .laptop
         .sh(DEV, "mesh session env a1/web | grep west")
         .map(drop)
+}
+
+#[test]
+fn no_level_of_the_log_has_a_token_or_a_body() -> Result {
+    let (mut office, _server) = start()?;
+    office.reconfigure("[kubernetes]", "[log]\nlevel = 'trace'\n[kubernetes]")?;
+    office.reconfigure("secrets_for", "pod_ports = [6432]\nsecrets_for")?;
+    let laptop = &office.laptop;
+
+    // A Secret, a refused read, and an object that does not parse.
+    laptop.sh(DEV, "mesh session env a1/web | grep opensesame")?;
+    laptop.exits(DEV, "mesh session env a1/unreadable", 1, "no variable")?;
+    laptop.exits(DEV, "mesh session env a1/malformed", 1, "unexpected JSON")?;
+
+    // A refused upgrade, and the messages of a successful one.
+    let client = "import socket
+client = socket.create_connection(('127.0.0.1', 6432))
+client.sendall(b'opensesame')
+print(client.recv(99))";
+    fs::write(office.shared.dir().join("client.py"), client)?;
+    let script = "mesh session exec a1/web -- /usr/bin/python3 /shared/client.py";
+    laptop.exits(DEV, script, 1, "pods/portforward")?;
+    allow_port_forwarding(&office)?;
+    assert_eq!(laptop.sh(DEV, script)?, "b'opensesame'");
+
+    let event = json!({"type": "ADDED", "object": {"spec": "opensesame"}});
+    let script = format!("echo '{event}' >>/shared/events");
+    office.remote.sh(ROOT, &script)?;
+    office.agent.wait_for_log("keeping the known ones, and retrying namespace=shop error=\"the API server sent unexpected JSON")?;
+
+    let log = office.agent.log();
+    assert!(log.contains("TRACE"));
+    let in_base64 = "b3BlbnNlc2FtZQ";
+    let in_hex = "6f70656e736573616d65";
+    for secret in ["opensesame", in_base64, in_hex, "first-token"] {
+        assert_eq!(log.lines().find(|line| line.contains(secret)), None);
+    }
+    Ok(())
+}
+
+fn allow_port_forwarding(office: &Office) -> Result {
+    let path = office.shared.dir().join("role.json");
+    let mut role: Value = serde_json::from_slice(&fs::read(&path)?)?;
+    let rule = json!({"apiGroups": [""], "resources": ["pods"], "verbs": ["get"]});
+    role["rules"].as_array_mut().unwrap().push(rule);
+    Ok(fs::write(path, role.to_string())?)
 }
 
 /// A pod of `web`, to which admission has added a sidecar, a variable and a Secret.
