@@ -97,7 +97,7 @@ fn an_address_rule_permits_a_metadata_service() -> Result {
             resolve_to(world, &[METADATA])?;
             // The agent tries to connect, and the simulated network has no such host.
             let found = pair.dial(world, "service:db").await?;
-            assert_eq!(found, Some(Reason::Timeout));
+            assert_eq!(found, Some(Reason::Unreachable));
             Ok(())
         },
     )
