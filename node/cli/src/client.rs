@@ -3,5 +3,3 @@
 pub(crate) mod admin;
 pub(crate) mod connection;
 pub(crate) mod identity;
-
-pub use self::admin::AdminArgs;

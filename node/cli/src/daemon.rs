@@ -3,6 +3,6 @@
 mod clock;
 mod enrol;
 mod reload;
-pub mod run;
+pub(crate) mod run;
 pub(crate) mod service;
 mod supervisor;

@@ -1,8 +1,8 @@
 //! The layout of the help, and the errors of the argument parser.
 
-pub mod completions;
+pub(crate) mod completions;
 mod examples;
-pub mod manual;
+pub(crate) mod manual;
 mod system;
 #[cfg(test)]
 mod tests;

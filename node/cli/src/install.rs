@@ -1,7 +1,7 @@
 //! The verbs that install a mesh.
 
-pub mod certs;
-pub mod config;
-pub mod demo;
+pub(crate) mod certs;
+pub(crate) mod config;
+pub(crate) mod demo;
 pub(crate) mod setup;
-pub mod tunnel;
+pub(crate) mod tunnel;

@@ -14,7 +14,7 @@
 #[path = "../../fuzz/target_macro.rs"]
 mod target_macro;
 
-pub mod client;
+mod client;
 mod daemon;
 mod help;
 mod install;
@@ -25,19 +25,18 @@ mod user;
 
 use clap::{FromArgMatches as _, Parser, Subcommand};
 
-pub use self::daemon::run;
-pub use self::help::{completions, manual};
+use self::daemon::run;
+use self::help::{completions, manual};
 use self::install::setup;
-pub use self::install::{certs, config, demo, tunnel};
+use self::install::{certs, config, demo, tunnel};
+pub use self::operate::checks;
 use self::operate::{access, sites};
-pub use self::operate::{
-    agents, checks, debug, doctor, drain, explain, log, services, status, streams,
-};
+use self::operate::{agents, debug, doctor, drain, explain, log, services, status, streams};
 use self::process::sources::{sets_keys, variables};
 pub use self::terminal::error::CliError;
 pub use self::terminal::output::print_error;
 use self::terminal::program;
-pub use self::user::forward;
+use self::user::forward;
 use self::user::{kube, login, session, share, ssh, ssh_config, tap};
 
 /// The most arguments that name a verb, as in `help certs serve`.
@@ -126,16 +125,11 @@ enum Verb {
 }
 
 /// Parses the arguments of this process. Exits if they are invalid or request help.
-#[must_use]
-pub fn parse() -> Cli {
-    parse_with_version(env!("CARGO_PKG_VERSION"))
-}
-
-/// Like [`parse`], with the text that `--version` prints. The binary supplies its commit here, so that a new commit does
+///
+/// `version` is the text that `--version` prints. The binary supplies its commit here, so that a new commit does
 /// not rebuild the library.
-#[doc(hidden)]
 #[must_use]
-pub fn parse_with_version(version: &'static str) -> Cli {
+pub fn parse(version: &'static str) -> Cli {
     let leading = std::env::args_os().skip(1).take(LEADING_ARGUMENTS_MAX);
     let leading = Vec::from_iter(leading.map(|word| word.to_string_lossy().into_owned()));
     help::check_supported(&leading).unwrap_or_else(|error| error.exit());

@@ -1,17 +1,17 @@
 //! The verbs that examine and control running nodes.
 
 pub(crate) mod access;
-pub mod agents;
+pub(crate) mod agents;
 pub mod checks;
-pub mod debug;
-pub mod doctor;
-pub mod drain;
-pub mod explain;
+pub(crate) mod debug;
+pub(crate) mod doctor;
+pub(crate) mod drain;
+pub(crate) mod explain;
 mod forget;
-pub mod log;
+pub(crate) mod log;
 mod scope;
-pub mod services;
+pub(crate) mod services;
 pub(crate) mod show;
 pub(crate) mod sites;
-pub mod status;
-pub mod streams;
+pub(crate) mod status;
+pub(crate) mod streams;

@@ -1,6 +1,6 @@
 //! The verbs with which people use a mesh.
 
-pub mod forward;
+pub(crate) mod forward;
 pub(crate) mod kube;
 pub(crate) mod login;
 #[cfg_attr(not(target_os = "linux"), path = "user/session/unsupported.rs")]

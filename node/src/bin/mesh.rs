@@ -9,7 +9,7 @@ static ALLOCATOR: Allocator = Allocator;
 
 pub(crate) fn main() -> ExitCode {
     mesh_os::host::prepare_process();
-    match mesh_cli::run(mesh_cli::parse_with_version(mesh_commit::version!())) {
+    match mesh_cli::run(mesh_cli::parse(mesh_commit::version!())) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             mesh_cli::print_error(&error);

@@ -32,7 +32,7 @@ use tokio::sync::OnceCell;
 
 pub(crate) use self::person::address_in;
 use self::remote_proxy::RemoteProxy;
-pub use self::selection::AdminArgs;
+pub(crate) use self::selection::AdminArgs;
 pub(crate) use self::selection::{with_client, with_node_client, with_node_or_login_client};
 pub(crate) use self::this_host::default_socket;
 use super::identity::UserIdentity;

@@ -39,7 +39,7 @@ const LOG_TARGET: &str = "node::cli::run";
 
 /// Arguments of a node.
 #[derive(Debug, Args)]
-pub struct RunArgs {
+pub(crate) struct RunArgs {
     #[command(flatten)]
     source: SourceArgs,
     /// Run as a service of Windows. `mesh setup agent` puts this into the service's command line.
@@ -51,7 +51,7 @@ pub struct RunArgs {
 ///
 /// # Errors
 /// If the configuration is invalid, or the node cannot start.
-pub fn run(args: &RunArgs) -> Result<(), CliError> {
+pub(crate) fn run(args: &RunArgs) -> Result<(), CliError> {
     if args.windows_service {
         return service::run(args.source.sources());
     }

@@ -10,7 +10,7 @@ use crate::terminal::program;
 
 /// Arguments of `mesh completions`.
 #[derive(Debug, Args)]
-pub struct CompletionsArgs {
+pub(crate) struct CompletionsArgs {
     /// The shell.
     #[arg(value_name = "SHELL")]
     shell: Shell,
@@ -23,7 +23,7 @@ pub struct CompletionsArgs {
 ///
 /// # Errors
 /// If it cannot be written.
-pub fn run(args: &CompletionsArgs) -> Result<(), CliError> {
+pub(crate) fn run(args: &CompletionsArgs) -> Result<(), CliError> {
     let name = args.name.as_deref().unwrap_or(program::bare_name());
     let mut script = Vec::new();
     let mut command = help::command(name);

@@ -13,7 +13,7 @@ use crate::terminal::program;
 
 /// Arguments of `mesh manual`.
 #[derive(Debug, Args)]
-pub struct ManualArgs {
+pub(crate) struct ManualArgs {
     /// The directory, which is created if it is missing. Pages with the same names are replaced.
     #[arg(value_name = "DIRECTORY")]
     directory: PathBuf,
@@ -23,7 +23,7 @@ pub struct ManualArgs {
 ///
 /// # Errors
 /// If a page cannot be written.
-pub fn run(args: &ManualArgs) -> Result<(), CliError> {
+pub(crate) fn run(args: &ManualArgs) -> Result<(), CliError> {
     let directory = &args.directory;
     let mut command = help::command(program::bare_name())
         .name(program::bare_name())

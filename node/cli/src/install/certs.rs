@@ -35,7 +35,7 @@ use crate::terminal::program;
 
 /// Arguments of `mesh certs`.
 #[derive(Debug, Args)]
-pub struct CertsArgs {
+pub(crate) struct CertsArgs {
     #[command(subcommand)]
     command: Command,
 }
@@ -247,7 +247,7 @@ impl From<KeyArg> for KeyKind {
 /// # Errors
 /// [`CliError::Usage`] if a name, a number of days or a DNS name is invalid; [`CliError::Failed`] if a
 /// file is missing, exists already or has the wrong contents. No file was written then.
-pub fn run(args: CertsArgs) -> Result<(), CliError> {
+pub(crate) fn run(args: CertsArgs) -> Result<(), CliError> {
     print(&execute(args)?)
 }
 

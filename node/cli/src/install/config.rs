@@ -12,14 +12,14 @@ use mesh_config::{
 use serde_json::json;
 
 use super::setup::recover;
-pub use crate::process::sources::SourceArgs;
+use crate::process::sources::SourceArgs;
 use crate::terminal::error::CliError;
 use crate::terminal::print::{print, remark};
 use crate::terminal::program::invocation;
 
 /// Arguments of `mesh config`.
 #[derive(Debug, Args)]
-pub struct ConfigArgs {
+pub(crate) struct ConfigArgs {
     #[command(subcommand)]
     verb: Verb,
 }
@@ -71,7 +71,7 @@ struct ShowArgs {
 ///
 /// # Errors
 /// [`CliError::Usage`] with all errors of the configuration, one per line.
-pub fn run(args: ConfigArgs) -> Result<(), CliError> {
+pub(crate) fn run(args: ConfigArgs) -> Result<(), CliError> {
     let text = match args.verb {
         Verb::Init(args) => return print(&init::run(&args)?),
         Verb::Check(args) if args.skip_missing_files => check_without_files(&args)?,

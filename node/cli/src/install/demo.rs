@@ -66,7 +66,7 @@ may = ["dial", "read"]
 
 /// Arguments of `mesh demo`.
 #[derive(Debug, Args)]
-pub struct DemoArgs {
+pub(crate) struct DemoArgs {
     /// Use free ports, send the requests, verify the answers, and exit.
     #[arg(long)]
     check: bool,
@@ -76,7 +76,7 @@ pub struct DemoArgs {
 ///
 /// # Errors
 /// If a part cannot start, or an answer is wrong.
-pub fn run(args: &DemoArgs) -> Result<(), CliError> {
+pub(crate) fn run(args: &DemoArgs) -> Result<(), CliError> {
     let filter = if args.check { "warn" } else { "info" };
     let _flush = crate::terminal::output::start(report_dropped)?;
     let mut log = LogConfig::default();

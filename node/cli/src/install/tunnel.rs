@@ -19,7 +19,7 @@ use crate::terminal::table::{span, table};
 
 /// Arguments of `mesh tunnel`.
 #[derive(Debug, Args)]
-pub struct TunnelArgs {
+pub(crate) struct TunnelArgs {
     #[command(subcommand)]
     verb: TunnelVerb,
 }
@@ -89,7 +89,7 @@ struct DeleteArgs {
 /// # Errors
 /// [`CliError::Usage`] for an invalid tunnel; [`CliError::Failed`] if the node does not answer, or
 /// refuses.
-pub fn run(args: &TunnelArgs) -> Result<(), CliError> {
+pub(crate) fn run(args: &TunnelArgs) -> Result<(), CliError> {
     match &args.verb {
         TunnelVerb::Ls(args) => show(&args.admin, &args.output, "/api/v1/tunnels", list_text),
         TunnelVerb::Upsert(args) => upsert(args),

@@ -20,7 +20,7 @@ use crate::terminal::table::{Tone, millis, or_dash, span, table, toned_table};
 /// Arguments of `mesh agents`.
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true)]
-pub struct AgentsArgs {
+pub(crate) struct AgentsArgs {
     #[command(subcommand)]
     verb: Option<AgentsVerb>,
     #[command(flatten)]
@@ -67,7 +67,7 @@ struct ListArgs {
 ///
 /// # Errors
 /// If the node does not answer, is an agent, or does not know the agent.
-pub fn run(args: &AgentsArgs) -> Result<(), CliError> {
+pub(crate) fn run(args: &AgentsArgs) -> Result<(), CliError> {
     match &args.verb {
         None => list(&args.list),
         Some(AgentsVerb::Kick(args)) => kick(args),

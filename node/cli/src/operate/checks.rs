@@ -37,7 +37,7 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use self::access::check_access;
 use self::dial::Prober;
-pub use self::host::OpenFiles;
+pub(crate) use self::host::OpenFiles;
 pub(crate) use self::host::probe;
 pub(crate) use self::ipv6::{IPV6_CHECK, check_ipv6};
 pub(crate) use self::names::{ANY_LABEL, check_public_name};
@@ -138,7 +138,7 @@ impl From<Vec<Finding>> for Examination {
 
 /// Checks this host, and the config if one was given. `running` has the open files of the running node of that
 /// config, if there is one.
-pub async fn examine(
+pub(crate) async fn examine(
     config: Option<&Result<Loaded, ConfigErrors>>,
     running: Option<OpenFiles>,
     clock: &WallClock,

@@ -15,7 +15,7 @@ use crate::terminal::table::bytes;
 
 /// Arguments of `mesh debug`.
 #[derive(Debug, Args)]
-pub struct DebugArgs {
+pub(crate) struct DebugArgs {
     #[command(subcommand)]
     verb: DebugVerb,
 }
@@ -40,7 +40,7 @@ struct BundleArgs {
 ///
 /// # Errors
 /// If the node does not answer or refuses, or the file cannot be written.
-pub fn run(args: &DebugArgs) -> Result<(), CliError> {
+pub(crate) fn run(args: &DebugArgs) -> Result<(), CliError> {
     let DebugVerb::Bundle(args) = &args.verb;
     admin::with_node_client(&args.admin, async |client| {
         client.require_single_node()?;

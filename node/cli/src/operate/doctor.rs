@@ -25,7 +25,7 @@ const METRICS_DEADLINE: Duration = Duration::from_secs(2);
 
 /// Arguments of `mesh doctor`.
 #[derive(Debug, Args)]
-pub struct DoctorArgs {
+pub(crate) struct DoctorArgs {
     #[command(flatten)]
     source: SourceArgs,
     /// Print JSON, for programs.
@@ -37,7 +37,7 @@ pub struct DoctorArgs {
 ///
 /// # Errors
 /// If a finding prevents a node from working here.
-pub fn run(args: &DoctorArgs) -> Result<(), CliError> {
+pub(crate) fn run(args: &DoctorArgs) -> Result<(), CliError> {
     let examination = Examination::from(findings(&args.source.sources(), &|_| true)?);
     print(&render(&examination, args.json, text)?)?;
     outcome(&examination)

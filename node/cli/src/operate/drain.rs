@@ -17,7 +17,7 @@ const WAIT_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Arguments of `mesh drain`.
 #[derive(Debug, Args)]
-pub struct DrainArgs {
+pub(crate) struct DrainArgs {
     #[command(flatten)]
     admin: AdminArgs,
     /// Return when the node has exited; until then, show the number of open connections on standard
@@ -36,7 +36,7 @@ pub struct DrainArgs {
 ///
 /// # Errors
 /// If the node does not answer, or refuses.
-pub fn run(args: &DrainArgs) -> Result<(), CliError> {
+pub(crate) fn run(args: &DrainArgs) -> Result<(), CliError> {
     admin::with_node_client(&args.admin, async |client| {
         client.require_single_node()?;
         if args.cancel {

@@ -22,7 +22,7 @@ const PEER_STEPS_MAX: usize = 12;
 
 /// Arguments of `mesh explain`.
 #[derive(Debug, Args)]
-pub struct ExplainArgs {
+pub(crate) struct ExplainArgs {
     /// The agent as users write it: AGENT, AGENT.CLUSTER or CLUSTER; or service:NAME, for an agent that
     /// offers the service; or a pattern, as in 'web-*'; or the URL of a site. AGENT/TARGET checks only
     /// the grants, and dials nothing.
@@ -59,7 +59,7 @@ impl ExplainArgs {
 ///
 /// # Errors
 /// If the target cannot be reached, or the proxy does not answer.
-pub fn run(args: &ExplainArgs) -> Result<(), CliError> {
+pub(crate) fn run(args: &ExplainArgs) -> Result<(), CliError> {
     match args.agent.split_once('/') {
         Some((agent, target)) if !agent.ends_with(':') => check_access(args, agent, target),
         Some(_) | None => dial(args),

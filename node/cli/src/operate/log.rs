@@ -16,7 +16,7 @@ const PATH: &str = "/api/v1/log-level";
 
 /// Arguments of `mesh log-level`.
 #[derive(Debug, Args)]
-pub struct LogLevelArgs {
+pub(crate) struct LogLevelArgs {
     /// A level (error, warn, info, debug, trace, off) or a filter, as in log.level; without it, the
     /// current filter is shown.
     #[arg(value_name = "LEVEL")]
@@ -38,7 +38,7 @@ pub struct LogLevelArgs {
 ///
 /// # Errors
 /// If the filter is invalid, or the node does not answer or refuses.
-pub fn run(args: &LogLevelArgs) -> Result<(), CliError> {
+pub(crate) fn run(args: &LogLevelArgs) -> Result<(), CliError> {
     if let Some(level) = &args.level {
         log_filter(level).map_err(|error| CliError::Usage(error.to_string()))?;
         if let Some(warning) = log_filter_warning(level) {

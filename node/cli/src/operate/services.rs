@@ -13,7 +13,7 @@ const NAMED_MAX: usize = 8;
 
 /// Arguments of `mesh services`.
 #[derive(Debug, Args)]
-pub struct ServicesArgs {
+pub(crate) struct ServicesArgs {
     /// Only services with this name.
     #[arg(value_name = "NAME")]
     name: Option<String>,
@@ -30,7 +30,7 @@ pub struct ServicesArgs {
 ///
 /// # Errors
 /// If the node does not answer, or is an agent.
-pub fn run(args: &ServicesArgs) -> Result<(), CliError> {
+pub(crate) fn run(args: &ServicesArgs) -> Result<(), CliError> {
     let query = ServicesQuery {
         name: args.name.clone(),
         agent: args.agent.clone(),

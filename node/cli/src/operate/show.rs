@@ -16,7 +16,7 @@ const WATCH_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The output options.
 #[derive(Debug, Clone, Args)]
-pub struct OutputArgs {
+pub(crate) struct OutputArgs {
     /// Print JSON, for programs.
     #[arg(long)]
     pub(crate) json: bool,

@@ -11,7 +11,7 @@ use mesh_proto::transport_selection::PacketTransport;
 
 use super::forget::{self, ForgetArgs};
 use super::scope::{ScopeArgs, Scoped};
-pub use super::show::OutputArgs;
+use super::show::OutputArgs;
 use super::show::{show, show_with};
 use crate::client::admin::{AdminArgs, AdminClient};
 use crate::terminal::error::CliError;
@@ -43,7 +43,7 @@ impl InspectVerb {
 
 /// Arguments of `mesh status`.
 #[derive(Debug, Args)]
-pub struct StatusArgs {
+pub(crate) struct StatusArgs {
     /// Print only the problems, and exit with 1 if there are any: for scripts. With --scope mesh, a missing proxy
     /// and the problems of agents count too.
     #[arg(long, conflicts_with = "watch")]
@@ -59,7 +59,7 @@ pub struct StatusArgs {
 /// Arguments of `mesh peers`.
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true)]
-pub struct PeersArgs {
+pub(crate) struct PeersArgs {
     #[command(subcommand)]
     verb: Option<PeersVerb>,
     #[command(flatten)]
@@ -76,7 +76,7 @@ enum PeersVerb {
 
 /// Arguments of `mesh routes`.
 #[derive(Debug, Args)]
-pub struct RoutesArgs {
+pub(crate) struct RoutesArgs {
     /// The agent, or a connected cluster.
     #[arg(value_name = "AGENT")]
     agent: AgentName,
@@ -90,7 +90,7 @@ pub struct RoutesArgs {
 ///
 /// # Errors
 /// If the node does not answer, or with `--check`, if it reports problems.
-pub fn status(args: &StatusArgs) -> Result<(), CliError> {
+pub(crate) fn status(args: &StatusArgs) -> Result<(), CliError> {
     let mut failure = None;
     let fetch = async |client: &AdminClient| {
         let node = Box::pin(client.get::<Status>("/api/v1/status"));
@@ -142,7 +142,7 @@ fn problem_count(count: usize) -> Option<String> {
 ///
 /// # Errors
 /// If the node does not answer, or is an agent.
-pub fn peers(args: &PeersArgs) -> Result<(), CliError> {
+pub(crate) fn peers(args: &PeersArgs) -> Result<(), CliError> {
     if let Some(PeersVerb::Forget(args)) = &args.verb {
         return forget::run(args, "/api/v1/absent-peers");
     }
@@ -154,7 +154,7 @@ pub fn peers(args: &PeersArgs) -> Result<(), CliError> {
 ///
 /// # Errors
 /// If the node does not answer or is an agent, or the agent is connected to no proxy.
-pub fn routes(args: &RoutesArgs) -> Result<(), CliError> {
+pub(crate) fn routes(args: &RoutesArgs) -> Result<(), CliError> {
     let path = format!("/api/v1/routes/{}", args.agent);
     let mut is_missing = false;
     show(&args.admin, &args.output, &path, |route: &Route| {

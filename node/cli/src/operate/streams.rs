@@ -16,7 +16,7 @@ use crate::terminal::table::{bytes, or_dash, span, table};
 
 /// Arguments of `mesh streams`.
 #[derive(Debug, Args)]
-pub struct StreamsArgs {
+pub(crate) struct StreamsArgs {
     /// Only dials to agents whose names match; a star matches any text, as in 'db-*'.
     #[arg(value_name = "AGENT")]
     agent: Option<String>,
@@ -47,7 +47,7 @@ pub struct StreamsArgs {
 ///
 /// # Errors
 /// If the node does not answer, or is an agent.
-pub fn run(args: &StreamsArgs) -> Result<(), CliError> {
+pub(crate) fn run(args: &StreamsArgs) -> Result<(), CliError> {
     if let Some(by) = args.by {
         let limit = Some(args.limit);
         let path = with_query("traffic", &TrafficQuery { by, limit });

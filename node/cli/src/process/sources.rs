@@ -13,7 +13,7 @@ use crate::terminal::print::remark;
 
 /// The sources of a configuration, besides the environment (`MESH__SECTION__KEY`).
 #[derive(Debug, Clone, Default, Args)]
-pub struct SourceArgs {
+pub(crate) struct SourceArgs {
     /// The config file: TOML, or YAML or JSON if its name has such an ending.
     #[arg(long, value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,
@@ -40,7 +40,7 @@ pub struct SourceArgs {
 impl SourceArgs {
     /// The sources from these arguments and the environment of this process.
     #[must_use]
-    pub fn sources(&self) -> Sources {
+    pub(crate) fn sources(&self) -> Sources {
         let state_dir = self
             .state_dir
             .iter()

@@ -39,7 +39,7 @@ const REPORT_CONNECTING_AFTER: Duration = Duration::from_millis(500);
 
 /// Arguments of `mesh forward`.
 #[derive(Debug, Args)]
-pub struct ForwardArgs {
+pub(crate) struct ForwardArgs {
     /// [BIND:]PORT:AGENT/TARGET, as 5432:a1/10.0.0.7:5432; may be repeated. Port 0 selects a free port
     /// and prints it. Without BIND or unix:/path, the port listens on 127.0.0.1 and ::1. PORT and the
     /// port of TARGET may be ranges, FIRST-LAST. A TARGET that begins with udp: forwards UDP.
@@ -88,7 +88,7 @@ pub struct ForwardArgs {
 /// # Errors
 /// [`CliError::Usage`] for invalid arguments or files; [`CliError::Failed`] if every proxy rejects the
 /// identity, or a local port cannot be bound.
-pub fn run(args: &ForwardArgs) -> Result<(), CliError> {
+pub(crate) fn run(args: &ForwardArgs) -> Result<(), CliError> {
     if args.stdio.is_some() {
         mesh_os::stdio::survive_kill()
             .map_err(|error| CliError::Failed(format!("cannot start a process: {error}")))?;

@@ -17,7 +17,7 @@ use crate::terminal::error::CliError;
 
 /// The address of the node's admin API.
 #[derive(Debug, Clone, Default, Args)]
-pub struct AdminArgs {
+pub(crate) struct AdminArgs {
     /// The admin listener of the node: `[http://]HOST[:PORT]`, or `unix:PATH`; by default
     /// http://127.0.0.1:7480, or else the socket of this host's node. After `mesh login`, commands for the whole cluster use its proxies instead. [env: MESH_ADMIN=]
     #[arg(long, value_name = "URL", conflicts_with_all = ["proxy", "identity"])]

@@ -25,7 +25,7 @@ const SERVICES_AT_ONCE_MAX: usize = 128;
 
 /// Open files of a running node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct OpenFiles {
+pub(crate) struct OpenFiles {
     /// Number of open files.
     pub open: u64,
     /// Limit of open files.
