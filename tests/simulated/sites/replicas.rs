@@ -60,7 +60,9 @@ impl Replicas {
             .proxy_settings(settings(world, Kind::Proxy, &config)?)
             .each_proxy(&|plan| {
                 let http = IngressKind::Http { upstream_ca: None };
-                plan.config.ingresses = vec![IngressConfig::new("0.0.0.0:8123".parse()?, http)];
+                plan.config
+                    .ingresses
+                    .push(IngressConfig::new("0.0.0.0:8123".parse()?, http));
                 Ok(())
             })
             .allow(target)
