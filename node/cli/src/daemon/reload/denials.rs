@@ -85,12 +85,26 @@ impl Denials {
 fn entries(text: &str, is_complete: bool, cluster: &Cluster) -> impl Iterator<Item = DenyEntry> {
     text.split_inclusive('\n')
         .filter(move |line| is_complete || line.ends_with('\n'))
+        // A line from PowerShell's `>>` makes the file invalid, but its revocation cannot wait for the repair.
+        .map(|line| line.replace('\0', ""))
         .filter_map(|line| DenyEntry::parse(line.split('#').next()?, cluster).ok())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_line_that_powershell_has_appended_is_an_entry() {
+        let cluster = "example.com".parse().unwrap();
+        let appended = "user:bob\r\n".encode_utf16().flat_map(u16::to_le_bytes);
+        let bytes: Vec<u8> = appended.chain(*b"agent:a1\n").collect();
+        let text = certs::decode_lossy(&bytes);
+        let found: Vec<_> = entries(&text, true, &cluster).collect();
+        let expected =
+            ["user:bob", "agent:a1"].map(|line| DenyEntry::parse(line, &cluster).unwrap());
+        assert_eq!(found, expected);
+    }
 
     #[test]
     fn a_cut_line_is_no_entry() {
