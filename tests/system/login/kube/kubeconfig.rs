@@ -1,7 +1,7 @@
 //! How `mesh kube login` changes the files of kubectl.
 
 use std::fs;
-use std::os::unix::fs::{MetadataExt as _, symlink};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, symlink};
 use std::path::Path;
 
 use mesh_harness::binary::{self, Process};
@@ -186,6 +186,20 @@ fn a_failed_login_leaves_the_file_unchanged() -> Result {
         expect(login.env("PATH", programs), 1, message)?;
         assert_eq!(fs::read_to_string(account.home().join("config"))?, text);
     }
+    Ok(())
+}
+
+#[test]
+fn an_interrupted_login_leaves_no_lock_and_no_copy() -> Result {
+    let (_kube, account) = start()?;
+    let script = "#!/bin/sh\nkill -TERM $PPID\nexec /bin/sleep 20\n";
+    account.write("kubectl", script)?;
+    let kubectl = account.home().join("kubectl");
+    fs::set_permissions(kubectl, fs::Permissions::from_mode(0o755))?;
+
+    let mut login = kube_login(&account, "--kubeconfig kube/config")?;
+    expect(login.env("PATH", account.home()), 1, "interrupted by")?;
+    assert_eq!(fs::read_dir(account.home().join("kube"))?.count(), 0);
     Ok(())
 }
 

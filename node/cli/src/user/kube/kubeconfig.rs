@@ -8,7 +8,7 @@ mod kubectl;
 
 use std::fs::{self, File};
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::{MAIN_SEPARATOR, Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
@@ -96,6 +96,8 @@ pub(super) async fn store<'a>(
     let (path, old) = previous.unwrap_or((first, Value::Null));
 
     let stored = update(path, async |copy| {
+        // Another tool may have taken the name while this command waited for the lock.
+        context.check_name(&kubectl::view(copy).await?)?;
         context.write(copy, &old).await?;
         if path == first {
             context.select(copy).await?;
@@ -141,9 +143,11 @@ impl Context {
         let name = self.entry_name();
         self.write_cluster(file, old).await?;
 
+        // On Windows, kubectl would make a path with backslashes relative to the directory of the copy.
+        let command = self.exec.command.replace(MAIN_SEPARATOR, "/");
         KubectlConfig::new(file, "set-credentials")
             .flag("exec-api-version", credential::API_VERSION)
-            .flag("exec-command", &self.exec.command)
+            .flag("exec-command", command)
             .list_flag("exec-arg", &self.exec.args)
             .flag("exec-interactive-mode", "Never")
             .run(&[&name])

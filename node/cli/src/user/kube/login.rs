@@ -29,7 +29,7 @@ use super::{UserArgs, credential};
 use crate::client::admin::{AdminClient, CONNECT_DEADLINE};
 use crate::client::connection::ProxyOrder;
 use crate::client::identity::{Logins, UserIdentity};
-use crate::process::runtime::block_on;
+use crate::process::runtime::{Signals, block_on};
 use crate::terminal::error::CliError;
 use crate::terminal::print::{print, remark};
 use crate::terminal::program::PROGRAM;
@@ -72,7 +72,7 @@ pub(super) fn run(args: &LoginArgs) -> Result<(), CliError> {
     let files = kubeconfig::files(args.kubeconfig.as_deref())?;
     let exec = credential::exec_config(&identity, &args.user.proxy)?;
     let (agent, user) = (&args.agent, identity.credentials.identity());
-    block_on(async {
+    let login = async {
         let proxies = config.proxies.clone();
         let client = AdminClient::as_user(config, Some(identity.clone()));
         let mut found = Box::pin(find_server(&client, &proxies, args)).await;
@@ -107,6 +107,14 @@ pub(super) fn run(args: &LoginArgs) -> Result<(), CliError> {
             kube::NAME_PREFIX,
             user.name,
         ))
+    };
+    block_on(async {
+        // Dropping the login removes the lock of the kubeconfig, and its copy.
+        let mut signals = Signals::new()?;
+        tokio::select! {
+            result = Box::pin(login) => result,
+            name = signals.next() => Err(CliError::Failed(format!("interrupted by {name}"))),
+        }
     })
 }
 
