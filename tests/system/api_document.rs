@@ -18,6 +18,7 @@ use mesh_harness::processes::Fleet;
 const REQUESTS: &[(&str, &str, &str, Option<&str>, u16)] = &[
     ("get", "/api/v1/status", "", None, 200),
     ("get", "/api/v1/peers", "", None, 200),
+    ("get", "/api/v1/peers/without-sso", "", None, 200),
     ("get", "/api/v1/agents", "?name=a*&limit=5", None, 200),
     ("get", "/api/v1/agents", "?name=a**", None, 400),
     ("get", "/api/v1/agents", "?nmae=a", None, 400),

@@ -24,7 +24,7 @@
 //! | `forward/bind.rs` | opens the local side of a forward |
 //! | `forward/socks.rs` | local ports whose clients name the target |
 //! | `forward/udp.rs` | local UDP ports |
-//! | `spec/range.rs`, `forward/range.rs` | forwards with ranges of ports or UDP; opens their ports |
+//! | `spec/forward.rs`, `forward/start.rs` | one forward, with its range of ports and its protocol; opens those ports |
 //!
 //! When a connection is replaced, resumable streams move to the new one, and the others continue on it.
 //!

@@ -23,6 +23,7 @@ pub(super) fn endpoints() -> Endpoints {
     vec![
         (Access::Read, routes!(peers)),
         (Access::Admin, routes!(forget_peer)),
+        (Access::Read, routes!(peers_without_sso)),
         (Access::OwnView, routes!(route)),
         (Access::Read, routes!(sites)),
         (Access::OwnView, routes!(streams)),
@@ -63,6 +64,16 @@ async fn forget_peer(
 )]
 async fn peers(api: Api) -> ApiResult<Json<Vec<Peer>>> {
     Ok(Json(api.proxy()?.peers()))
+}
+
+/// Returns an empty list, because every peer supports single sign-on. `mesh setup sso` of version 0.6.0 needs it.
+#[utoipa::path(
+    get, path = "/api/v1/peers/without-sso", tag = "mesh", operation_id = "peers_without_sso",
+    responses((status = 200, description = "No names", body = Vec<String>))
+)]
+async fn peers_without_sso(api: Api) -> ApiResult<Json<Vec<String>>> {
+    api.proxy()?;
+    Ok(Json(Vec::new()))
 }
 
 /// Lists the proxies that an agent is connected to.
