@@ -69,7 +69,9 @@ pub(super) fn validate(
         check.warn_of(
             WarningKind::NoSitesIngress,
             "site[0]",
-            Remedy::from("no ingress serves the sites: add an [[ingress]] with ")
+            Remedy::from("no ingress serves the sites: add an ")
+                .list_section("ingress")
+                .then(" with ")
                 .entry("kind", "sites")
                 .then(" and without redirect"),
         );

@@ -198,10 +198,7 @@ impl SsoKeys {
             self.validate_people(check);
             self.validate_web_client(check);
         } else if !self.group.is_empty() || self.workload.is_empty() {
-            check.warn(
-                "sso",
-                Remedy::from("lets no person log in: add ").list_section("sso.group"),
-            );
+            check.warn("sso", "lets no person log in: set sso.issuer");
         }
         if !self.is_enabled() {
             return;
@@ -218,7 +215,7 @@ impl SsoKeys {
             if self.web_client_secret_file.is_some() || self.web_issuer.is_some() {
                 check.warn(
                     "sso",
-                    Remedy::from("lets no person log in: add ").list_section("sso.group"),
+                    "lets no person log in at sites: set sso.web_client_id",
                 );
             }
             return;

@@ -220,3 +220,23 @@ fn an_agent_does_not_start_with_other_errors() {
     let errors = load_at_start(&files.sources("agent", &text, &[])).unwrap_err();
     assert_eq!(errors.iter().count(), 2);
 }
+
+#[test]
+fn a_warning_names_the_key_that_logins_lack() {
+    const PEOPLE: &str = "issuer = 'https://id.test'\nclient_id = 'mesh'\ndomain = 'example.com'\nproxies = ['p1:7443']\n";
+    const GROUP: &str = "[[sso.group]]\nname = 'dev'\nclaims = { groups = 'dev' }";
+    let files = Files::new();
+    for (keys, expected) in [
+        (GROUP.to_owned(), "set sso.issuer"),
+        (PEOPLE.to_owned(), "add [[sso.group]]"),
+        (
+            format!("{PEOPLE}web_issuer = 'https://web.test'\n{GROUP}"),
+            "set sso.web_client_id",
+        ),
+    ] {
+        let text = format!("agent.proxies = 'p1:7443'\n[sso]\n{keys}");
+        let loaded = crate::load(&files.sources("agent", &text, &[])).unwrap();
+        let warnings = loaded.warnings.join("\n");
+        assert!(warnings.contains(expected), "{warnings}");
+    }
+}

@@ -38,7 +38,9 @@ impl Site {
         if self.http_target.is_some() && !ingresses.iter().any(|it| it.serves_http_target(self)) {
             check.warn(
                 &full_key(table, "http_target"),
-                Remedy::from("no ingress serves it: add an [[ingress]] with ")
+                Remedy::from("no ingress serves it: add an ")
+                    .list_section("ingress")
+                    .then(" with ")
                     .entry("kind", "sites")
                     .then(" and without tls, and list it if the site has ingresses"),
             );

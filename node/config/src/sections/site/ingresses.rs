@@ -42,7 +42,9 @@ impl SiteIngresses {
             check.error(
                 &full_key(table, "ingresses"),
                 format!("no ingress serves sites at {unknown}"),
-                Remedy::from("copy the listen of an [[ingress]] with ")
+                Remedy::from("copy the listen of an ")
+                    .list_section("ingress")
+                    .then(" with ")
                     .entry("kind", "sites")
                     .then(" and without redirect"),
             );

@@ -59,7 +59,9 @@ impl SiteSection {
                     .entry("agent", "{}")
                     .then(" or ")
                     .entry("target", "service:{}")
-                    .then(", or add a [[site]] for each name"),
+                    .then(", or add a ")
+                    .list_section("site")
+                    .then(" for each name"),
             ),
             (_, Templated::Fixed(target)) if !matches!(target, Target::Service(_)) => (
                 "needs a service as its target, because agents announce only services".into(),
@@ -70,7 +72,9 @@ impl SiteSection {
             _ if is_remote => (
                 "needs agents of this cluster, because others do not announce their services here"
                     .into(),
-                "add a [[site]] for each name, or use a wildcard certificate from a file".into(),
+                Remedy::from("add a ")
+                    .list_section("site")
+                    .then(" for each name, or use a wildcard certificate from a file"),
             ),
             _ => return,
         };
