@@ -74,7 +74,12 @@ pub(super) fn report_errors(
             continue;
         }
         let what = format!("not valid TOML ({})", truncated(message));
-        report.error(place, key, what, "correct the line");
+        let remedy = if key.is_empty() {
+            "correct the line"
+        } else {
+            "correct the value: a string needs quotes, and a Windows path single ones"
+        };
+        report.error(place, key, what, remedy);
     }
     report
         .invalid_keys

@@ -43,7 +43,9 @@ fn a_config_that_a_directory_does_not_read_is_an_error() {
         "a",
     ] {
         let file = format!("conf.d/{name}");
-        files.write(&file, CONFIG);
+        let is_yaml = matches!(name, "a.yaml" | "a.YML" | "a.json");
+        let yaml = r#"{"log": {"level": "debug"}}"#;
+        files.write(&file, if is_yaml { yaml } else { CONFIG });
         let error = error_of(&files, "proxy", "include = 'conf.d'");
         let expected = format!("node.toml: include: {file} is not applied");
         assert!(error.starts_with(&expected), "{error}");
