@@ -1,7 +1,7 @@
 //! The contents of the files below `acme` in `proxy.state_dir`. All times are in Unix seconds. Types that contain a key
 //! do not implement `Debug`.
 //!
-//! Version 0.1.0 ignores unknown fields and files, so it can read this state after a rollback. New fields need a default.
+//! The last release ignores unknown fields and files, so it can read this state after a rollback. New fields need a default.
 
 use std::sync::Arc;
 

@@ -184,7 +184,7 @@ pub(crate) async fn check_access(client: &UserClient, agent: &NodeName) -> Resul
     };
     let stream = client.dialer().dial(&request, None).await.map_err(|error| {
         if matches!(error, DialError::Refused { reason: Reason::BadTarget, .. }) {
-            format!("the agent {agent} does not offer service:{SERVICE}: use the Helm value agent.access.enabled or the option --access of `{PROGRAM} kube install`, or add [[kubernetes.access]] to its config, which needs version 0.2 or later")
+            format!("the agent {agent} does not offer service:{SERVICE}: use the Helm value agent.access.enabled or the option --access of `{PROGRAM} kube install`, or add [[kubernetes.access]] to its config")
         } else {
             error.to_string()
         }
