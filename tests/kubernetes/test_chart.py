@@ -491,6 +491,9 @@ class Chart(unittest.TestCase):
         parts = merged(ALL_PARTS, {"agent": {"tap": {"volumes": "read"}}}) | {"proxy": {"tokensSecret": "tokens", "readNeedsGrant": True}}
         for values in {}, parts, unconfined, openshift, published:
             before = essentials(released_chart(), values)
+            # The one intended difference, which concerns no right.
+            for monitor in (item for item in before.values() if item["kind"] == "ServiceMonitor"):
+                monitor["spec"]["endpoints"][0]["honorLabels"] = True
             for chart in "deploy/helm", "reused":
                 with self.subTest(chart=chart, values=values):
                     self.assertEqual(essentials(chart, merged(values, {"proxy": {"dialers": []}})), before)
