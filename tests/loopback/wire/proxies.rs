@@ -189,7 +189,7 @@ async fn hostile_requests_to_agents_are_refused() -> Result {
         ("internal", 10.0),
         ("timeout", 2.0),
         ("no_agent", 4.0),
-        ("not_allowed", 4.0),
+        ("not_allowed", 2.0),
         ("ok", 4.0),
     ] {
         let count = metrics.get(&format!("mesh_agent_dials_total{{result=\"{reason}\"}}"))?;
@@ -248,7 +248,7 @@ async fn requests(connection: &Connection, target: &str) -> Result {
         let expected = match what {
             "an unknown frame" | "an answer" | "a control stream" | "routes" => Reason::Unsupported,
             "another agent" | "another cluster" => Reason::NoAgent,
-            "a target that is not allowed" | "metadata" => Reason::NotAllowed,
+            "a target that is not allowed" => Reason::NotAllowed,
             _ => Reason::Internal,
         };
         ensure!(

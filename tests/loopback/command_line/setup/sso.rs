@@ -226,7 +226,7 @@ fn mistakes_change_nothing_and_runs_can_be_repeated() -> Result {
     host.add_ingress("")?;
     ensure!(host.is_unchanged());
 
-    let output = host.setup("", 0, "proxy-1 is not running")?;
+    let output = host.setup("", 0, "cannot check proxy-1: it is not running")?;
     assert_eq!(output.matches("wrote ").count(), 2, "{output}");
     let config = host.at("signer/sso.toml");
     let appended = "\n[[sso.group]]\nname = \"dev\"\nclaims = { \"groups\" = \"devs\" }\n";
