@@ -162,10 +162,11 @@ async fn explain_reports_each_step_and_the_remedy() -> Result {
             "{what:?}: {blocked:?}"
         );
         // The refusal of an agent arrives as one text, which ends with its remedy.
-        let advice = match &blocked.remedy {
-            None if what[0] == "a1" && step == "target" => blocked.found.clone(),
-            other => other.as_ref().context("no remedy")?.to_string(),
-        };
+        let mut advice = blocked.remedy.as_ref().context("no remedy")?.to_string();
+        if what[0] == "a1" && step == "target" {
+            ensure!(advice.contains("the answer of a1"), "{blocked:?}");
+            advice.clone_from(&blocked.found);
+        }
         ensure!(advice.contains(remedy), "{what:?}: {blocked:?}");
     }
     let (text, error) = fleet.exits(&["explain", "a1", &closed_port, "--admin", &urls[1]], 1)?;

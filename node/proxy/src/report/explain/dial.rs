@@ -99,7 +99,13 @@ impl ProxyReporter {
             }
             // Without a name, this proxy dials the target itself.
             Progress::Answered | Progress::NoHop => {
-                steps.add_diagnosis("target", StepState::Blocked, &error.diagnosis);
+                let mut diagnosis = error.diagnosis.clone();
+                // The remedy of another node arrives as a part of its text. Scripts expect one for each blocked step.
+                if progress == Progress::Answered && diagnosis.remedy().is_none() {
+                    diagnosis
+                        .add_clause(format!("this is the answer of {agent}, so act on its host"));
+                }
+                steps.add_diagnosis("target", StepState::Blocked, &diagnosis);
                 steps.took(took);
             }
         }
