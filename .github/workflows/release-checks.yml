@@ -7,7 +7,7 @@ on:
       - deploy/**
       - "**/Cargo.toml"
       - Cargo.lock
-      - node/os/**
+      - node/base/os/**
       - tests/release/run
       - tests/tools/released
       - tests/system/release/**

@@ -2,7 +2,7 @@
 //! draining, left, down), and the current sequence number of each member's routes.
 //!
 //! A proxy must know which other proxies are alive, without a central registry. [`Membership`] decides this without
-//! I/O. Its *driver*, `node/proxy/src/directory/members.rs`, passes it the datagrams and the state of the connections
+//! I/O. Its *driver*, `node/tunnel/proxy/src/directory/members.rs`, passes it the datagrams and the state of the connections
 //! between proxies.
 //!
 //! # Terms

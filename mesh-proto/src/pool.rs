@@ -2,7 +2,7 @@
 //!
 //! An agent must stay connected to several proxies while they start, stop, fail and are upgraded. All agents of a fleet
 //! see these events at the same time, and must not react all at once. The pool makes these decisions without I/O. Its
-//! *driver*, in `node/pool/src/`, opens and closes the connections, and reports the results.
+//! *driver*, in `node/tunnel/pool/src/`, opens and closes the connections, and reports the results.
 //!
 //! # Terms
 //!

@@ -2,7 +2,7 @@
 //!
 //! A user may reach a proxy to which the agent is not connected. That proxy must know to which peer it can forward the
 //! user's request for a stream. This module replicates that knowledge without I/O;
-//! `node/proxy/src/directory/route_tables.rs` drives it.
+//! `node/tunnel/proxy/src/directory/route_tables.rs` drives it.
 //!
 //! A **row** means "proxy P has a connection to instance I of agent A", where an instance is one process of the agent.
 //! P is the row's **owner**, and only P writes it ([`OwnRoutes`]). Each peer is a **reader**: it receives P's rows on

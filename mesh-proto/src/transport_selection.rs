@@ -3,7 +3,7 @@
 //! Some networks block UDP, so QUIC packets can also travel in a WebSocket. An *attempt* to connect starts with one
 //! transport, and adds the other one after a *head start*. A node that has fallen back to WebSocket tries to *return*
 //! to UDP from time to time. If a return does not last, the next one waits much longer: this is the *hold-down*.
-//! `node/link/src/connect/transports.rs` reports its connections to a [`TransportSelector`], and follows its
+//! `node/base/link/src/connect/transports.rs` reports its connections to a [`TransportSelector`], and follows its
 //! plans.
 //!
 //! A crashed or slow proxy is no evidence about the network. UDP therefore counts as blocked only after a proxy has
