@@ -1,13 +1,12 @@
 //! Reads files of certificates and keys with a size limit, creates new ones, and replaces existing ones atomically.
 
-use std::ffi::OsString;
 use std::fs;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
-use crate::atomic::{self, Durability, FileAccess};
-use crate::read::{FileKinds, ReadError, read_file};
-use crate::text::decode_pem;
+use mesh_files::atomic::{self, Durability, FileAccess};
+use mesh_files::read::{FileKinds, ReadError, read_file};
+use mesh_files::text::decode_pem;
 
 /// The maximum size of a PEM file, in bytes.
 pub const PEM_BYTES_MAX: u64 = 1 << 20;
@@ -167,15 +166,6 @@ pub fn replace_file(path: &Path, content: &[u8]) -> io::Result<()> {
         return Err(io::Error::other("it is not a regular file"));
     }
     atomic::write(&path, content, FileAccess::Like(&old), Durability::Full)
-}
-
-/// Returns the start of the names of the temporary files that [`replace_file`] creates for `path`.
-#[must_use]
-pub fn temporary_prefix(path: &Path) -> OsString {
-    let mut prefix = OsString::from(".tmp.");
-    prefix.push(path.file_name().unwrap_or_default());
-    prefix.push(".");
-    prefix
 }
 
 fn write_one(new: &NewFile<'_>) -> Result<(), FileError> {

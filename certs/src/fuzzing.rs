@@ -7,26 +7,8 @@ use crate::csr::RequestedLeaf;
 use crate::sso::AuthorityPin;
 use crate::{
     Authority, Credentials, Csr, Enrolment, Identity, Inspection, KeyKind, Kind, Request, Subject,
-    Terms, Validity, decode_pem, decode_text, inspect_pem,
+    Terms, Validity, inspect_pem,
 };
-
-fuzz_target!(
-    text_encoding,
-    [
-        "\u{feff}a\r\n b \rc\n",
-        b"\xff\xfea\0",
-        b"a\n\xe4",
-        b"a\nb\0\r\0\n\0",
-        b"a\n\0b\r\0\n\0"
-    ],
-    |data: &[u8]| {
-        for decoded in [decode_text(data).map(String::into_bytes), decode_pem(data)] {
-            let decoded = decoded.unwrap_or_default();
-            assert!(decoded.len() <= data.len() * 3 / 2);
-            assert!(!decoded.contains(&b'\r') && !decoded.contains(&0));
-        }
-    }
-);
 
 fuzz_target!(
     identity_uri,

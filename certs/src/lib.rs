@@ -22,8 +22,6 @@
 #[path = "../../node/fuzz/target_macro.rs"]
 mod target_macro;
 
-#[doc(hidden)]
-pub mod atomic;
 mod authority;
 mod chain;
 mod credentials;
@@ -37,10 +35,10 @@ mod identity;
 mod inspect;
 mod keys;
 mod leaf;
+mod pem_error;
 #[doc(hidden)]
 pub mod pinned;
 mod provider;
-mod read;
 mod rejection;
 mod renewal;
 mod signatures;
@@ -51,7 +49,6 @@ pub mod sso;
 #[doc(hidden)]
 pub mod statement;
 mod terms;
-mod text;
 #[doc(hidden)]
 pub mod ticket;
 mod tls;
@@ -68,22 +65,17 @@ pub use credentials::PemMistake;
 pub use credentials::{Credentials, CredentialsError};
 pub use csr::{Csr, CsrError};
 pub use enrolment::{Enrolment, PREFIX_BYTES_MAX};
-pub use files::{
-    Access, FileError, NewFile, PEM_BYTES_MAX, read_pem, replace_file, temporary_prefix, write_new,
-};
+pub use files::{Access, FileError, NewFile, PEM_BYTES_MAX, read_pem, replace_file, write_new};
 pub use foreign::{ForeignAuthority, ForeignAuthorityError, TrustedClusters};
 pub use identity::{Identity, IdentityError, Kind, UnknownKind, proxy_dns_name, proxy_server_name};
 pub use inspect::{InspectError, Inspection, Subject, inspect_file, inspect_pem};
 pub use keys::KeyKind;
 pub use leaf::AltNameError;
-pub use provider::provider;
 #[doc(hidden)]
-pub use read::{FileKinds, ReadError, open_without_waiting, read_file, read_open_file};
+pub use pem_error::describe_pem_error;
+pub use provider::provider;
 pub use renewal::{Applicant, Renewal, RenewalError, RenewalRequest, Renewed, select_key};
 pub use terms::Terms;
-pub use text::{EncodingError, decode_pem, decode_text};
-#[doc(hidden)]
-pub use text::{decode_lossy, describe_pem_error};
 pub use tls::{
     TlsError, agent_server_config, client_config, client_verifier, foreign_client_config,
     proxy_server_config, proxy_server_config_admitting, proxy_server_config_trusting, system_time,

@@ -4,8 +4,8 @@
 use std::fs;
 use std::path::Path;
 
-use mesh_config::api::admin_api::ProblemKind;
-use mesh_quic::metric::{Label, Row, Table};
+use mesh_api::admin_api::ProblemKind;
+use mesh_metrics::{Label, Row, Table};
 
 /// The most values of a label that its cell lists.
 const VALUES_MAX: usize = 7;

@@ -6,7 +6,7 @@ use rustls_pki_types::pem::{self, PemObject};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
 use super::error::{CredentialsError, PemMistake};
-use crate::text::describe_pem_error;
+use crate::describe_pem_error;
 
 /// The maximum number of certificates in one file: a chain, or several authorities while one is replaced.
 pub(super) const CERTIFICATES_MAX: usize = 16;

@@ -28,11 +28,12 @@ use mesh_io::live::Live;
 use mesh_io::net::{Network, SystemNetwork};
 use mesh_io::tasks::Tasks;
 use mesh_link::hooks::Hooks;
-use mesh_link::observe::log::Log;
 use mesh_link::observe::metrics::MetricsError;
 use mesh_link::observe::problems;
+use mesh_log::Log;
 use mesh_proxy::{Proxy, ProxyParts};
 use mesh_quic::random::Random;
+use mesh_store::Store;
 use prometheus::Registry;
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
@@ -81,6 +82,8 @@ pub struct Parts {
     pub clock: WallClock,
     /// The application's hooks.
     pub hooks: Hooks,
+    /// The store for tunnel resources, instead of the one in `[store]`. The proxy does not close it.
+    pub store: Option<Arc<dyn Store>>,
     /// The log of the process, if the node may change its filter; `None` if the application owns the log.
     pub log: Option<Log>,
     /// The configuration as text, without secrets, for diagnosis over the admin API.
@@ -100,6 +103,7 @@ impl Parts {
             random: Random::system(),
             clock: WallClock::system(),
             hooks: Hooks::default(),
+            store: None,
             log: None,
             config_text: String::new(),
         }
@@ -165,6 +169,7 @@ pub async fn start_with_socket(
         random,
         clock,
         hooks,
+        store,
         log,
         config_text,
     } = parts;
@@ -183,6 +188,7 @@ pub async fn start_with_socket(
                 clock,
                 registry: registry.clone(),
                 hooks,
+                store,
                 shards: runtimes.shards,
             };
             let proxy = Proxy::from_spec(*spec, parts, true).await?;

@@ -10,9 +10,9 @@ use mesh_config::{
     AuthFile, AuthFiles, CommonConfig, ConfigErrors, DenyList, Reloaded, RoleSpec, Settings,
 };
 use mesh_io::live::Live;
-use mesh_link::observe::log::Log;
 use mesh_link::observe::problems::{LastReload, Rejection};
 use mesh_link::renewal::RenewalHistory;
+use mesh_log::Log;
 
 use super::{Bound, Role};
 use crate::admin::ListenerControl;

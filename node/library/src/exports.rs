@@ -9,7 +9,7 @@ pub mod admin {
 
 /// The types of the admin API's requests and responses, which the command line prints.
 pub mod admin_api {
-    pub use mesh_config::api::admin_api::{
+    pub use mesh_api::admin_api::{
         Agent, AgentEnd, AgentState, AgentStatus, Agents, AgentsQuery, ApiError, ConfiguredService,
         ConnectedProxy, DrainRequest, Expiry, ExplainRequest, Explanation, FleetAgent,
         InterceptActivity, InterceptReport, KickRequest, Kicked, LogLevel, LogLevelRequest, Peer,
@@ -72,7 +72,7 @@ pub mod hooks {
 
 /// The log of a running node. Its level can be changed for a limited time, and its last lines are kept in memory.
 pub mod log {
-    pub use mesh_link::observe::log::{Log, LogError};
+    pub use mesh_log::{Log, LogError};
 }
 
 /// Metrics of both roles, and helpers that create series.

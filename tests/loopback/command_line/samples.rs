@@ -9,11 +9,10 @@ use certs::Credentials;
 use certs::ssh::SshKey;
 use certs::ticket::Ticket;
 use data_encoding::BASE64URL_NOPAD;
-use mesh_config::api::sso::web::digest_of;
+use mesh_api::sso::web::digest_of;
 use mesh_config::snapshot::SavedSnapshot;
-use mesh_harness::Result;
-use mesh_harness::binary;
 use mesh_harness::command_line::{checked, exits};
+use mesh_harness::{Result, binary};
 use mesh_proxy::ProxyHistory;
 use rustls_pki_types::UnixTime;
 

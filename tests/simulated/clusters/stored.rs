@@ -122,7 +122,7 @@ async fn start(world: &mut World) -> Result<Keepers> {
         .start_proxies_with(KEEPERS, &mut |_, plan| {
             let way = Outages::new(Arc::new(memory.clone()));
             ways.push(way.clone());
-            plan.hooks.store = Some(way);
+            plan.store = Some(way);
             plan.config.trust = trusts.clone();
             Ok(())
         })

@@ -105,7 +105,7 @@ async fn fleet(world: &mut World, count: usize, is_down: bool) -> Result<Watcher
         .start_proxies_with(count, &mut |_, plan| {
             let (mine, its) = runner();
             runners.push(mine);
-            plan.hooks.store = Some(cut.clone());
+            plan.store = Some(cut.clone());
             plan.hooks.tunnels = Some(its);
             Ok(())
         })

@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use anyhow::ensure;
-use mesh_config::api::admin_api::FollowerState;
+use mesh_api::admin_api::FollowerState;
 use mesh_harness::Result;
 use mesh_harness::sim::{Service, run};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};

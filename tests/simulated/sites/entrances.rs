@@ -2,7 +2,7 @@
 //! version 0.6.0.
 
 use certs::Kind;
-use mesh_config::api::admin_api::{AccessLevel, AccessListQuery, SitesQuery};
+use mesh_api::admin_api::{AccessLevel, AccessListQuery, SitesQuery};
 use mesh_config::{Coverage, Credential, Entrance, ProxySpec, RoleSpec};
 use mesh_harness::Result;
 use mesh_harness::fleet::service;

@@ -310,6 +310,7 @@ impl Driver for Hosts<'_> {
             random: self.random(),
             clock: self.world.wall_clock(),
             hooks: node::hooks::Hooks::default(),
+            store: None,
             log: None,
             config_text: String::new(),
         };

@@ -1,5 +1,5 @@
 //! Builds the router of the admin API, `/api/v1`, and its OpenAPI document. Both are generated from the same
-//! handlers, so that they cannot differ. [`mesh_config::api::admin_api`] has the types of requests and responses.
+//! handlers, so that they cannot differ. [`mesh_api::admin_api`] has the types of requests and responses.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use axum::http::header;
 use axum::response::IntoResponse;
 use axum::{Extension, Router, middleware};
 use bytes::Bytes;
-use mesh_config::api::admin_api::{AgentState, ApiError, StreamOrder};
+use mesh_api::admin_api::{AgentState, ApiError, StreamOrder};
 use utoipa::OpenApi as _;
 use utoipa::openapi::{Content, Paths, Ref, ResponseBuilder};
 use utoipa_axum::router::OpenApiRouter;
@@ -69,7 +69,7 @@ pub(crate) fn routes(state: ApiState) -> Router {
         license(name = "Apache-2.0", identifier = "Apache-2.0"),
     ),
     // `Problem.kind` is any string, because later versions add kinds. `ProblemKind` lists those of this one.
-    components(schemas(ApiError, AgentState, StreamOrder, mesh_config::api::admin_api::ProblemKind))
+    components(schemas(ApiError, AgentState, StreamOrder, mesh_api::admin_api::ProblemKind))
 )]
 struct Document(Bytes);
 

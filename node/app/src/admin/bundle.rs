@@ -9,7 +9,7 @@ use axum::http::{StatusCode, header};
 use axum::response::IntoResponse;
 use flate2::Compression;
 use flate2::write::GzEncoder;
-use mesh_config::api::admin_api::{AgentsQuery, ServicesQuery, StreamsQuery};
+use mesh_api::admin_api::{AgentsQuery, ServicesQuery, StreamsQuery};
 use mesh_io::clock::WallClock;
 use mesh_proxy::{Caller, View};
 use serde::Serialize;

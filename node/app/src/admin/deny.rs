@@ -7,7 +7,7 @@ use axum::extract::rejection::{JsonRejection, QueryRejection};
 use axum::http::StatusCode;
 use axum::{Extension, Json};
 use data_encoding::BASE64;
-use mesh_config::api::admin_api::{
+use mesh_api::admin_api::{
     DenyChanges, DenyListQuery, DenyMatches, DenyQuery, DenyRequest, DenyScope, ListedDenials,
     Person, PersonQuery,
 };

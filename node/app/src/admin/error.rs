@@ -6,7 +6,7 @@ use axum::Json;
 use axum::extract::rejection::{JsonRejection, QueryRejection};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use mesh_config::api::admin_api::ApiError;
+use mesh_api::admin_api::ApiError;
 
 /// The result of a handler.
 pub(super) type ApiResult<T> = Result<T, ErrorResponse>;

@@ -14,7 +14,7 @@ use axum::extract::State;
 use axum::http::{HeaderName, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use futures_util::stream;
-use mesh_config::api::admin_api::{FleetAgent, Peer, RefusedDials, Status, Traffic, Tunnels};
+use mesh_api::admin_api::{FleetAgent, Peer, RefusedDials, Status, Traffic, Tunnels};
 use mesh_proxy::{MeshOverview, PeerOverviews, SitesReport, UsageReport};
 use parking_lot::Mutex;
 use serde::Serialize;

@@ -5,8 +5,8 @@ use std::time::Duration;
 use axum::extract::rejection::JsonRejection;
 use axum::http::StatusCode;
 use axum::{Extension, Json};
-use mesh_config::api::admin_api::{LogLevel, LogLevelRequest};
-use mesh_link::observe::log::{Log, LogError};
+use mesh_api::admin_api::{LogLevel, LogLevelRequest};
+use mesh_log::{Log, LogError};
 use mesh_proxy::Caller;
 use utoipa_axum::routes;
 

@@ -4,7 +4,7 @@ use axum::extract::rejection::{JsonRejection, QueryRejection};
 use axum::extract::{Path, Query};
 use axum::http::StatusCode;
 use axum::{Extension, Json};
-use mesh_config::api::admin_api::{
+use mesh_api::admin_api::{
     AccessDecision, AccessRequest, DetailedExplanation, ExplainRequest, Peer, Route, SiteList,
     SitesQuery, Streams, StreamsQuery, TrafficQuery, TrafficTable, UserIngress,
 };

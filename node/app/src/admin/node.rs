@@ -6,7 +6,7 @@ use std::time::Duration;
 use axum::extract::rejection::JsonRejection;
 use axum::http::StatusCode;
 use axum::{Extension, Json};
-use mesh_config::api::admin_api::{DrainRequest, ReloadState, Status};
+use mesh_api::admin_api::{DrainRequest, ReloadState, Status};
 use mesh_io::disk;
 use mesh_proxy::Caller;
 use utoipa_axum::routes;

@@ -3,7 +3,7 @@
 use axum::extract::rejection::JsonRejection;
 use axum::http::StatusCode;
 use axum::{Extension, Json};
-use mesh_config::api::admin_api::{FetchSharedConfig, KeepSharedConfig, SharedConfig};
+use mesh_api::admin_api::{FetchSharedConfig, KeepSharedConfig, SharedConfig};
 use mesh_proxy::Caller;
 use utoipa_axum::routes;
 

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use axum::extract::State;
-use mesh_config::api::admin_api::{Problem, Status};
+use mesh_api::admin_api::{Problem, Status};
 use mesh_io::live::Live;
-use mesh_link::observe::log::Log;
+use mesh_log::Log;
 use prometheus::Registry;
 use utoipa_axum::router::UtoipaMethodRouter;
 

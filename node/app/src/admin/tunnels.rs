@@ -7,7 +7,7 @@ use axum::extract::rejection::JsonRejection;
 use axum::extract::{Path, RawQuery};
 use axum::http::StatusCode;
 use axum::{Extension, Json};
-use mesh_config::api::admin_api::{StoredTunnel, TunnelChange, TunnelRequest, Tunnels};
+use mesh_api::admin_api::{StoredTunnel, TunnelChange, TunnelRequest, Tunnels};
 use mesh_proto::tunnel::Tunnel;
 use mesh_proxy::Caller;
 use mesh_proxy::tunnels::{ChangeError, Changed, Resources, TunnelSpec};

@@ -3,7 +3,7 @@
 use axum::extract::Query;
 use axum::extract::rejection::{JsonRejection, QueryRejection};
 use axum::{Extension, Json};
-use mesh_config::api::admin_api::{
+use mesh_api::admin_api::{
     AccessList, AccessListQuery, AccessRequest, AgentsQuery, ExplainRequest, MeshAccessDecision,
     MeshAgents, MeshExplanation, MeshSites, MeshStatus, MeshStreams, MeshTraffic, SitesQuery,
     StreamsQuery, TrafficQuery,

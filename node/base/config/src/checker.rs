@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use certs::PEM_BYTES_MAX;
+use mesh_api::expiry;
 use mesh_os::fs::OtherReaders;
 use mesh_proto::remedy::{Format, Remedy};
 use serde_json::{Map, Value};
@@ -20,7 +21,6 @@ use super::sections::renewal::ReplacedCertificates;
 use super::sections::sets::Sets;
 use super::sharing::NamedFiles;
 use super::values::shown_path;
-use crate::api::expiry;
 
 /// The largest file with one entry per line, in bytes: some 30,000 identities.
 pub const LINES_FILE_BYTES_MAX: u64 = 1 << 20;

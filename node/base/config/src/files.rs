@@ -7,7 +7,8 @@ use std::ops::Deref;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use certs::{ReadError, decode_pem};
+use mesh_files::read::ReadError;
+use mesh_files::text::decode_pem;
 
 use super::include::{self, Listing};
 use super::input::{self, Unreadable};

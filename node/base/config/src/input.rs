@@ -4,10 +4,8 @@ use std::fs::{File, Metadata};
 use std::io;
 use std::path::Path;
 
-use certs::{
-    EncodingError, FileKinds, ReadError, decode_lossy, decode_pem, decode_text, read_file,
-    read_open_file,
-};
+use mesh_files::read::{FileKinds, ReadError, read_file, read_open_file};
+use mesh_files::text::{EncodingError, decode_lossy, decode_pem, decode_text};
 use mesh_os::fs::OtherReaders;
 use mesh_proto::remedy::Remedy;
 

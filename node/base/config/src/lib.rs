@@ -1,5 +1,4 @@
-//! Loads the configuration from files, environment and flags, and validates it into [`Settings`]. [`api`] has the
-//! documents that nodes and tools exchange.
+//! Loads the configuration from files, environment and flags, and validates it into [`Settings`].
 //!
 //! This crate describes a node, and must not know a running one: it opens no connection, and starts no listener.
 //!
@@ -33,7 +32,7 @@
 //! | `lifetimes` | the file beside a CA with the lifetimes of its certificates |
 //! | `default_state` | the state directory of a node whose config names none |
 //! | [`setup_layout`] | where `mesh setup` keeps the CA and the join files |
-//! | [`store_url`], [`jws`], `quic_limits` | the URL of a store; the keys of an identity provider; `[quic]` as limits |
+//! | [`store_url`], `quic_limits` | the URL of a store; `[quic]` as limits |
 //! | [`secret`] | tables of tokens |
 //! | [`units`], `filter`, `role` | `"30s"` and `"4MiB"`, log filters, roles |
 //!
@@ -54,7 +53,6 @@ mod target_macro;
 
 mod access;
 mod annotate;
-pub mod api;
 mod auth_files;
 mod checker;
 mod config_digest;
@@ -71,7 +69,6 @@ mod http_proxy;
 mod include;
 pub mod input;
 pub mod join;
-pub mod jws;
 mod key;
 mod last_read;
 mod layers;

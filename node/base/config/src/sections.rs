@@ -57,6 +57,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, LazyLock};
 
 use certs::Credentials;
+use mesh_api::kube;
 use mesh_os::Feature;
 use mesh_proto::grant::Policy;
 use mesh_proto::name::{Cluster, NodeName};
@@ -85,7 +86,6 @@ use self::transport::TransportSettings;
 use self::trust::TrustSection;
 use self::workload::{SessionsConfig, WorkloadSection};
 use crate::access::missing_grants::Published;
-use crate::api::kube;
 use crate::checker::Checker;
 use crate::declare::{Section as _, section};
 use crate::files::ReloadTrigger;
@@ -251,7 +251,7 @@ pub(super) fn read(check: &mut Checker<'_>) -> Option<NodeSpec<NodeConfig>> {
         if let Some(agent) = &mut agent
             && !spec.sessions.kubernetes.namespaces.is_empty()
         {
-            crate::api::kube::allow_cluster_domain(&mut agent.allow);
+            mesh_api::kube::allow_cluster_domain(&mut agent.allow);
         }
         config = agent.map(|agent| NodeConfig::Agent(Box::new(agent)));
     }

@@ -9,8 +9,8 @@ use std::io::{self, ErrorKind};
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 
-use certs::{FileKinds, ReadError};
 use data_encoding::HEXLOWER;
+use mesh_files::read::{FileKinds, ReadError};
 use mesh_io::message::has_pem_key;
 use mesh_proto::name::{Cluster, NodeName};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -145,7 +145,7 @@ impl SavedSnapshot {
 
     /// Returns `None` if the file does not exist. Blocks.
     pub fn read(file: &Path) -> io::Result<Option<Self>> {
-        match certs::read_file(file, SNAPSHOT_BYTES_MAX as u64, FileKinds::Regular) {
+        match mesh_files::read::read_file(file, SNAPSHOT_BYTES_MAX as u64, FileKinds::Regular) {
             Ok(bytes) => Self::from_json(&bytes).map(Some),
             Err(ReadError::Io(error)) if error.kind() == ErrorKind::NotFound => Ok(None),
             Err(ReadError::Io(error)) => Err(error),

@@ -13,7 +13,6 @@ use mesh_proto::wire::{Frame, WireError};
 
 use self::tunnels::TunnelRunner;
 use crate::quic::frames;
-use crate::store::Store;
 
 /// A requested dial.
 #[derive(Debug, Clone)]
@@ -67,8 +66,6 @@ pub struct Hooks {
     pub authorizer: Option<Arc<dyn Authorizer>>,
     /// Called for each new connection.
     pub on_connect: Option<OnConnect>,
-    /// The store for tunnel resources, instead of the one in `[store]`. The proxy does not close it.
-    pub store: Option<Arc<dyn Store>>,
     /// Maintains connections to other clusters, instead of the proxy.
     pub tunnels: Option<Arc<dyn TunnelRunner>>,
     /// Applies to all streams except those that carry a dial.
@@ -81,7 +78,6 @@ impl std::fmt::Debug for Hooks {
         f.debug_struct("Hooks")
             .field("authorizer", &self.authorizer.is_some())
             .field("on_connect", &self.on_connect.is_some())
-            .field("store", &self.store)
             .field("tunnels", &self.tunnels)
             .field("on_frame", &self.on_frame.is_some())
             .finish()

@@ -1,5 +1,5 @@
 //! What all roles need for connections and streams: connecting to a proxy, requesting and answering dials, and
-//! connecting to targets. It also has the log and the common metrics.
+//! connecting to targets. It also has the common metrics.
 //!
 //! Proxies, agents and users all use this crate, so it must not know any of them. It neither routes a dial nor decides
 //! which proxy to connect to.
@@ -20,8 +20,7 @@
 //! | `instance.rs` | the id of an agent's process, and whether a former one has ended |
 //! | `paths.rs` | opens files and Unix sockets without following a developer's links out of a volume |
 //! | `gateway.rs` | SOCKS5 and HTTP proxy requests |
-//! | `observe.rs` | the log, metrics and problems |
-//! | `store.rs` | the trait of the store for tunnel resources |
+//! | `observe.rs` | metrics and problems |
 //! | `state_file.rs` | saves a value after each change |
 //! | `hooks.rs` | callbacks of an embedding application |
 //!
@@ -55,7 +54,6 @@ pub mod quic;
 pub mod renewal;
 pub mod revocation;
 pub mod state_file;
-pub mod store;
 pub mod targets;
 pub mod trust;
 pub mod web_client;

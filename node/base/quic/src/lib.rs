@@ -36,8 +36,6 @@ pub mod frames;
 pub mod identity;
 pub mod keys;
 pub mod meter;
-#[doc(hidden)]
-pub mod metric;
 pub mod open;
 mod padding;
 pub mod random;

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use futures_util::stream;
 use http::{Method, StatusCode, header};
 use http_body_util::Full;
-use mesh_config::api::admin_api::ApiError;
+use mesh_api::admin_api::ApiError;
 use mesh_config::{AdminConfig, AdminListen, DenyList};
 use mesh_io::http::fetch::exchange;
 use mesh_io::live::Live;
@@ -97,14 +97,14 @@ pub(crate) fn join_errors(errors: &[String]) -> Result<(), String> {
 
 /// Returns `path` with a query.
 pub(crate) fn with_query(path: &str, query: &impl Serialize) -> String {
-    // Cannot fail for the types in `mesh_config::api::admin_api`.
+    // Cannot fail for the types in `mesh_api::admin_api`.
     let query = serde_urlencoded::to_string(query).unwrap_or_default();
     format!("{path}?{query}")
 }
 
 /// Returns the body of a request.
 pub(crate) fn json(body: &impl Serialize) -> Option<Bytes> {
-    // Cannot fail for the types in `mesh_config::api::admin_api`.
+    // Cannot fail for the types in `mesh_api::admin_api`.
     serde_json::to_vec(body).ok().map(Bytes::from)
 }
 

@@ -17,7 +17,7 @@ use std::thread;
 use clap::Args;
 use mesh_app::{Bound, Parts, Runtimes};
 use mesh_config::{Resolved, Settings, Sources};
-use mesh_link::observe::log::{Log, LogFile};
+use mesh_log::{Log, LogFile};
 use mesh_os::net::origin::NODE_THREAD;
 use mesh_os::signals::Reload;
 use tokio::runtime::Runtime;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use http::Method;
-use mesh_config::api::admin_api::{TunnelChange, TunnelReport, TunnelRequest, Tunnels};
+use mesh_api::admin_api::{TunnelChange, TunnelReport, TunnelRequest, Tunnels};
 use mesh_io::clock::whole_ms;
 use mesh_proto::name::Cluster;
 use mesh_proto::tunnel::{Draft, split_addresses};

@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 use clap::Args;
-use mesh_config::api::admin_api::{AccessList, AccessListQuery, AccessRule};
+use mesh_api::admin_api::{AccessList, AccessListQuery, AccessRule};
 use mesh_io::escape;
 
 use super::scope::{missing_text, names};

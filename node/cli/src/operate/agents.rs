@@ -2,10 +2,10 @@
 
 use clap::{Args, Subcommand};
 use http::Method;
-use mesh_config::api::admin_api::{
+use mesh_api::admin_api::{
     Agent, AgentState, Agents, AgentsQuery, Expiry, KickRequest, Kicked, MeshAgents,
 };
-use mesh_config::api::agent_problems::description;
+use mesh_api::agent_problems::description;
 use mesh_proto::name::NodeName;
 use mesh_proto::wire::problems::AgentProblem;
 

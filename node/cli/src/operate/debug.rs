@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use http::Method;
-use mesh_config::api::admin_api::Status;
+use mesh_api::admin_api::Status;
 
 use crate::client::admin::{self, AdminArgs};
 use crate::terminal::error::CliError;

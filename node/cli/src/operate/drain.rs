@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::Args;
 use http::Method;
-use mesh_config::api::admin_api::{DrainRequest, Status};
+use mesh_api::admin_api::{DrainRequest, Status};
 
 use crate::client::admin::{self, AdminArgs, ClientError, json};
 use crate::terminal::error::CliError;

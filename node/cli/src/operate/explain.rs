@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use clap::Args;
 use http::Method;
-use mesh_config::api::admin_api::{
+use mesh_api::admin_api::{
     AccessDecision, AccessRequest, Coverage, ExplainRequest, Explanation, MeshAccessDecision,
     MeshExplanation, PeerStep, Step, StepState,
 };

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use clap::Args;
 use futures_util::{StreamExt as _, stream};
 use http::{Method, StatusCode};
-use mesh_config::api::admin_api::DenyScope;
+use mesh_api::admin_api::DenyScope;
 use mesh_proto::name::NodeName;
 use mesh_user::UserConfig;
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::Args;
 use http::Method;
-use mesh_config::api::admin_api::{LogLevel, LogLevelRequest};
+use mesh_api::admin_api::{LogLevel, LogLevelRequest};
 use mesh_config::{log_filter, log_filter_warning};
 
 use crate::client::admin::{self, AdminArgs, json};

@@ -6,7 +6,7 @@ use std::fmt::Write as _;
 use clap::{Args, ValueEnum};
 use futures_util::future::LocalBoxFuture;
 use http::StatusCode;
-use mesh_config::api::admin_api::Coverage;
+use mesh_api::admin_api::Coverage;
 use mesh_io::escape;
 use mesh_io::message::list_first;
 use serde::Serialize;
@@ -118,7 +118,7 @@ pub(super) fn indented(text: &str, width: usize) -> String {
 
 #[cfg(test)]
 mod tests {
-    use mesh_config::api::admin_api::MissingProxy;
+    use mesh_api::admin_api::MissingProxy;
 
     use super::*;
 

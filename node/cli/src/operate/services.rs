@@ -1,7 +1,7 @@
 //! `mesh services`: lists the services of agents.
 
 use clap::Args;
-use mesh_config::api::admin_api::{CheckedServices, ServiceSummary, ServicesQuery};
+use mesh_api::admin_api::{CheckedServices, ServiceSummary, ServicesQuery};
 
 use super::show::{OutputArgs, show};
 use crate::client::admin::{AdminArgs, with_query};

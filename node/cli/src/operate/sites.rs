@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
 use clap::Args;
-use mesh_config::api::admin_api::{
+use mesh_api::admin_api::{
     AccessLevel, MeshSites, SiteAccess, SiteEntry, SiteList, SiteMistake, SiteState, SiteTls,
     SiteTlsState, SitesQuery,
 };

@@ -5,7 +5,7 @@ mod whole_mesh;
 use std::fmt::Write as _;
 
 use clap::{Args, Subcommand};
-use mesh_config::api::admin_api::{InterceptReport, MeshStatus, Peer, Route, Status};
+use mesh_api::admin_api::{InterceptReport, MeshStatus, Peer, Route, Status};
 use mesh_proto::name::AgentName;
 use mesh_proto::transport_selection::PacketTransport;
 

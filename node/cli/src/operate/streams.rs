@@ -1,7 +1,7 @@
 //! `mesh streams`: lists the open dials, or adds up the traffic.
 
 use clap::Args;
-use mesh_config::api::admin_api::{
+use mesh_api::admin_api::{
     Coverage, MeshStreams, MeshTraffic, StreamOrder, Streams, StreamsQuery, TrafficGroup,
     TrafficQuery, TrafficTable,
 };

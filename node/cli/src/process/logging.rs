@@ -2,7 +2,7 @@
 
 use mesh_config::LogConfig;
 use mesh_io::escape;
-use mesh_link::observe::log::{self, Log, LogError};
+use mesh_log::{self, Log, LogError};
 
 use crate::terminal::error::CliError;
 use crate::terminal::output;
@@ -19,7 +19,7 @@ pub(crate) fn init_log(config: &LogConfig) -> Result<Log, CliError> {
         Ok(())
     };
     let started = if output::is_file() {
-        log::start_for_file(config, write)
+        mesh_log::start_for_file(config, write)
     } else {
         Log::start(config, write)
     };

@@ -28,8 +28,8 @@ pub(crate) fn read_input(path: &Path) -> Result<(&Path, String), CliError> {
 pub(crate) fn read_standard_input(bytes_max: u64) -> Result<String, Unreadable> {
     let mut bytes = Vec::new();
     let read = io::stdin().take(bytes_max + 1).read_to_end(&mut bytes);
-    if read.map_err(certs::ReadError::Io)? as u64 > bytes_max {
-        return Err(certs::ReadError::TooLarge(bytes_max).into());
+    if read.map_err(mesh_files::read::ReadError::Io)? as u64 > bytes_max {
+        return Err(mesh_files::read::ReadError::TooLarge(bytes_max).into());
     }
-    Ok(certs::decode_text(&bytes)?)
+    Ok(mesh_files::text::decode_text(&bytes)?)
 }

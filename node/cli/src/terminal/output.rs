@@ -11,7 +11,7 @@ use std::thread;
 
 use mesh_io::clock::WallClock;
 use mesh_io::{escape, message};
-use mesh_link::observe::log::{LineQueue, LogFile, count_dropped_lines, journal};
+use mesh_log::{LineQueue, LogFile, count_dropped_lines, journal};
 use parking_lot::Mutex;
 use tracing::Level;
 

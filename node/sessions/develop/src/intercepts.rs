@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use http::Request;
-use mesh_config::api::admin_api::{InterceptActivityFields, InterceptReport};
+use mesh_api::admin_api::{InterceptActivityFields, InterceptReport};
 use mesh_io::changes::{Changes, Watcher};
 use mesh_io::clock::WallClock;
 use mesh_io::http::request_target;

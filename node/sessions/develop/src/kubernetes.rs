@@ -42,7 +42,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mesh_config::api::workload::{WorkloadName, WorkloadService};
+use mesh_api::workload::{WorkloadName, WorkloadService};
 use mesh_config::{AgentSpec, NameOrAny, WorkloadConfig};
 use mesh_io::clock::WallClock;
 use mesh_io::http::executor::TrackedExecutor;

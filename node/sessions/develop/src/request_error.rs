@@ -3,7 +3,7 @@
 use axum::Json;
 use axum::response::{IntoResponse, Response};
 use http::StatusCode;
-use mesh_config::api::admin_api::ApiError;
+use mesh_api::admin_api::ApiError;
 
 pub struct RequestError(pub StatusCode, pub String);
 

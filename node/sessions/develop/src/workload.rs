@@ -27,7 +27,7 @@ use futures_util::future::{Either, maybe_done, select};
 use futures_util::{StreamExt as _, stream};
 use http::{HeaderMap, HeaderValue, StatusCode, header};
 use hyper_util::rt::TokioTimer;
-use mesh_config::api::workload::{
+use mesh_api::workload::{
     EVENTS_DURATION, FILE_BYTES_MAX, SERVICE, Workload, WorkloadList, WorkloadName, sha256,
 };
 use mesh_config::{WorkloadConfig, writable_volumes};

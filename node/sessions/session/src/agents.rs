@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use bytes::Bytes;
-use mesh_config::api::admin_api::Agents;
+use mesh_api::admin_api::Agents;
 use mesh_proto::name::NodeName;
 use mesh_user::{UserDialer, admin_request};
 use serde::de::DeserializeOwned;

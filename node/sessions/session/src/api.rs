@@ -12,9 +12,9 @@ use futures_util::TryStreamExt as _;
 use http::Response;
 use http_body_util::{BodyExt as _, Full};
 use hyper::body::Incoming;
-use mesh_config::api::admin_api::ApiError;
-use mesh_config::api::workload::names::NameQuery;
-use mesh_config::api::workload::{
+use mesh_api::admin_api::ApiError;
+use mesh_api::workload::names::NameQuery;
+use mesh_api::workload::{
     ALPN, EVENTS_DURATION, FILE_BYTES_MAX, FILES_MAX, POD_FILES_MAX, SERVICE, Workload,
     WorkloadList, WorkloadName,
 };

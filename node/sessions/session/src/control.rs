@@ -10,8 +10,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use mesh_config::api::admin_api::InterceptReport;
-use mesh_config::api::workload::{Workload, sha256};
+use mesh_api::admin_api::InterceptReport;
+use mesh_api::workload::{Workload, sha256};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use anyhow::{Result, bail, ensure};
-use mesh_config::api::workload::{Workload, is_file_path};
+use mesh_api::workload::{Workload, is_file_path};
 use nix::libc::O_DIRECTORY;
 use serde::{Deserialize, Serialize};
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use mesh_config::api::workload::{Workload, is_variable_name, is_variable_value};
+use mesh_api::workload::{Workload, is_variable_name, is_variable_value};
 use serde::{Deserialize, Serialize};
 
 /// Variables that describe the developer's machine. A star matches any end of a name.

@@ -8,7 +8,7 @@ use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
-use mesh_config::api::workload::Workload;
+use mesh_api::workload::Workload;
 use serde::{Deserialize, Serialize};
 
 use super::environment::{Environment, VariableFilter};

@@ -5,9 +5,9 @@ use std::io::{self, ErrorKind, Write as _};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
-use certs::atomic::{self, Durability, FileAccess};
-use mesh_config::api::kube::SERVICE_ACCOUNT;
-use mesh_config::api::workload::is_file_path;
+use mesh_api::kube::SERVICE_ACCOUNT;
+use mesh_api::workload::is_file_path;
+use mesh_files::atomic::{self, Durability, FileAccess};
 use nix::unistd::{AccessFlags, Uid, access};
 
 use super::isolation::Mode;

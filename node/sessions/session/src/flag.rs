@@ -6,8 +6,8 @@ use std::path::PathBuf;
 
 use anyhow::{Context as _, Result};
 use certs::Credentials;
-use certs::atomic::{self, Durability, FileAccess};
 use mesh_config::input::read_bounded;
+use mesh_files::atomic::{self, Durability, FileAccess};
 use mesh_proto::intercept::Flag;
 use mesh_quic::random::Random;
 

@@ -8,7 +8,7 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::FileExt as _;
 use std::time::Duration;
 
-use mesh_config::api::workload::{DNS_SETTINGS, HOST_ALIASES, Workload};
+use mesh_api::workload::{DNS_SETTINGS, HOST_ALIASES, Workload};
 
 use super::isolation::Mode;
 

@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use mesh_config::api::workload::{ReverseQuery, Workload};
+use mesh_api::workload::{ReverseQuery, Workload};
 use mesh_io::tasks::Tasks;
 use mesh_proto::intercept::Flag;
 use mesh_proto::name::{NodeName, ServiceName};

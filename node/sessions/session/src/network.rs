@@ -29,7 +29,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use ipnet::{IpNet, Ipv4Net};
-use mesh_config::api::workload::{Workload, WorkloadName, WorkloadService};
+use mesh_api::workload::{Workload, WorkloadName, WorkloadService};
 use mesh_io::http::executor::TrackedExecutor;
 use mesh_io::tasks::Tasks;
 use parking_lot::Mutex;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
-use mesh_config::api::workload::Workload;
+use mesh_api::workload::Workload;
 
 /// Replaces the cluster address of each linked service by its name in all variables, unless the address `is_remote`.
 pub(super) fn use_names(workload: &mut Workload, is_remote: impl Fn(IpAddr) -> bool) {

@@ -6,7 +6,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result, bail};
-use mesh_config::api::workload::{Workload, WorkloadService, is_host_name};
+use mesh_api::workload::{Workload, WorkloadService, is_host_name};
 use mesh_io::net::Listener as _;
 use mesh_proto::name::ServiceName;
 use mesh_proto::target::Target;

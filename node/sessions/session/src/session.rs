@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use futures_util::future::OptionFuture;
-use mesh_config::api::workload::{Workload, WorkloadName};
+use mesh_api::workload::{Workload, WorkloadName};
 use mesh_io::tasks::{Tasks, or_pending, sleep_until};
 use mesh_io::throttle::Throttle;
 use tokio::net::UnixListener;

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result, bail, ensure};
 use bytes::Bytes;
 use futures_util::future::try_join_all;
-use mesh_config::api::workload::{FileVersion, Workload, WorkloadName, sha256};
+use mesh_api::workload::{FileVersion, Workload, WorkloadName, sha256};
 
 use super::api::WorkloadApi;
 use super::control::SessionInfo;

@@ -8,7 +8,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
-use mesh_config::api::workload::WorkloadService;
+use mesh_api::workload::WorkloadService;
 use mesh_io::net::flow::SystemFlowSocket;
 use mesh_io::net::{FlowSocket, UdpPath};
 use mesh_proto::flow::IDLE_TIMEOUT;

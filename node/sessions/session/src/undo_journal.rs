@@ -9,7 +9,7 @@ use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
-use mesh_config::api::workload::{FILE_BYTES_MAX, sha256};
+use mesh_api::workload::{FILE_BYTES_MAX, sha256};
 use mesh_config::input::read_bounded;
 use mesh_quic::random::Random;
 use nix::unistd::{Uid, User};

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
-use mesh_config::api::workload::{Workload, WorkloadName};
+use mesh_api::workload::{Workload, WorkloadName};
 use tokio::sync::{Notify, mpsc};
 
 use super::api::WorkloadApi;

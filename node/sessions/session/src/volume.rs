@@ -23,7 +23,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use mesh_config::api::workload::{VOLUMES_MAX, WorkloadName, WorkloadVolume};
+use mesh_api::workload::{VOLUMES_MAX, WorkloadName, WorkloadVolume};
 use mesh_io::tasks::Tasks;
 use mesh_proto::name::ServiceName;
 use mesh_quic::random::Random;

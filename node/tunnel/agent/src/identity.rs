@@ -15,8 +15,8 @@ pub(crate) mod signer;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use mesh_api::expiry::Lifetime;
 use mesh_config::AgentSpec;
-use mesh_config::api::expiry::Lifetime;
 use mesh_develop::kubernetes::KubernetesState;
 use mesh_io::live::Live;
 use mesh_pool::PoolContext;

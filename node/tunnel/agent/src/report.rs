@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use mesh_config::api::admin_api::{
+use mesh_api::admin_api::{
     AgentStatusFields, ConfiguredServiceFields, DenyMatches, Problem, ProblemKind, Status,
     StatusFields, Traffic,
 };

@@ -6,7 +6,7 @@
 
 use std::net::SocketAddr;
 
-use mesh_config::api::admin_api::{Problem, ProblemKind};
+use mesh_api::admin_api::{Problem, ProblemKind};
 use mesh_link::observe::problems::listed;
 use mesh_proto::name::NodeName;
 use parking_lot::Mutex;

@@ -20,8 +20,8 @@ use certs::{Credentials, ForeignAuthority};
 use futures_util::TryFutureExt as _;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
+use mesh_api::expiry::Lifetime;
 use mesh_config::AgentSpec;
-use mesh_config::api::expiry::Lifetime;
 use mesh_link::connect::{
     self, AddressUse, ClientRole, ConnectError, ConnectErrorKind, Connector, Dialled, FrameStream,
     HandshakeCertificates, HandshakeError, REFUSED_BY_CLOCK, Remote, fingerprint,

@@ -10,8 +10,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use mesh_api::admin_api::{ConnectedProxy, ConnectedProxyFields};
 use mesh_config::AgentSpec;
-use mesh_config::api::admin_api::{ConnectedProxy, ConnectedProxyFields};
 use mesh_link::connections::{ConnectionMap, TrackedConnection};
 use mesh_link::denied;
 use mesh_link::quic::Connection;

@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use mesh_config::api::expiry::Lifetime;
+use mesh_api::expiry::Lifetime;
 use mesh_io::changes::Watcher;
 use mesh_io::tasks::Tasks;
 use mesh_link::quic::{RecvStream, SendStream};

@@ -5,8 +5,8 @@
 
 use std::collections::BTreeMap;
 
-use mesh_config::api::admin_api::{Problem, ProblemKind};
-use mesh_config::api::agent_problems::remedy;
+use mesh_api::admin_api::{Problem, ProblemKind};
+use mesh_api::agent_problems::remedy;
 use mesh_io::changes::{Changes, Watcher};
 use mesh_proto::wire::problems::{AgentProblem, AgentProblems};
 use parking_lot::Mutex;

@@ -26,8 +26,8 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use mesh_api::expiry::Lifetime;
 use mesh_config::AgentConfig;
-use mesh_config::api::expiry::Lifetime;
 use mesh_io::changes::Watcher;
 use mesh_io::live::Live;
 use mesh_io::tasks::{Tasks, or_pending, sleep_until};

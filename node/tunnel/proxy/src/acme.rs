@@ -30,7 +30,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
-use mesh_config::api::admin_api::Problem;
+use mesh_api::admin_api::Problem;
 use mesh_config::{AcmeSettings, IngressConfig, ProxySpec};
 use mesh_io::changes::Watcher;
 use mesh_io::live::Live;

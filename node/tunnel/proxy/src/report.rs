@@ -26,12 +26,12 @@ use std::collections::BTreeSet;
 use std::str::FromStr;
 use std::sync::{Arc, OnceLock};
 
-use mesh_config::ListenRange;
-use mesh_config::api::admin_api::{
+use mesh_api::admin_api::{
     Expiry, Peer, PeerConnection, PeerConnectionFields, PeerFields, Problem, ProxyStatus,
     RefusedDials, Route, RouteEntry, RouteEntryFields, RouteFields, SessionReport,
     SessionReportFields, Status, StatusFields, Traffic,
 };
+use mesh_config::ListenRange;
 use mesh_io::live::Live;
 use mesh_proto::actor::Actor;
 use mesh_proto::grant::{InvalidPattern, Permission};

@@ -32,7 +32,7 @@ use mesh_link::targets::AttemptLimits;
 use mesh_proto::wire::{Profile, ProfileError};
 use mesh_quic::keys::EndpointKeys;
 use mesh_quic::random::Random;
-use mesh_store::StoreError;
+use mesh_store::{Store, StoreError};
 use prometheus::Registry;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -102,6 +102,8 @@ pub struct ProxyParts {
     pub clock: WallClock,
     /// The hooks of the embedding application.
     pub hooks: Hooks,
+    /// The store for tunnel resources, instead of the one in `[store]`. The proxy does not close it.
+    pub store: Option<Arc<dyn Store>>,
     /// One runtime per shard; the first one also accepts the connections of ingresses, and all of them serve those.
     pub shards: Vec<Handle>,
 }
@@ -119,6 +121,7 @@ impl ProxyParts {
             random: Random::system(),
             clock: WallClock::system(),
             hooks: Hooks::default(),
+            store: None,
             shards: vec![Handle::current()],
         }
     }
@@ -422,7 +425,7 @@ async fn resources(
     config: &ProxyConfig,
     parts: &ProxyParts,
 ) -> Result<Option<Arc<Resources>>, StartError> {
-    let (store, store_name) = match (&parts.hooks.store, &config.store) {
+    let (store, store_name) = match (&parts.store, &config.store) {
         (Some(store), _) => (store.clone(), None),
         (None, Some(url)) => {
             let store = mesh_store::open(url, parts.clock.for_store()).await?;

@@ -4,6 +4,7 @@
 //!
 //! | module | contents |
 //! |---|---|
+//! | [`interface`](Store), [`error`](StoreError) | the trait and its errors |
 //! | [`url`](StoreUrl) | the URL of a store, as in `store.url` |
 //! | [`redb`](RedbStore) | a file, used by one process |
 //! | `etcd` | an etcd cluster; cargo feature `etcd` |
@@ -21,16 +22,19 @@ use std::time::Duration;
 
 use mesh_proto::text::truncated;
 
+mod error;
 #[cfg(feature = "etcd")]
 mod etcd;
+mod interface;
 mod redb;
 mod watched;
 
+pub use error::StoreError;
 #[cfg(feature = "etcd")]
 pub use etcd::EtcdStore;
+pub use interface::{Entry, Event, Listing, Revision, Store, Watch};
 pub use mesh_config::store_url::{EtcdUrl, InvalidStoreUrl, Password, StoreUrl, TlsFiles};
 pub use mesh_io::clock::millis::Clock;
-pub use mesh_link::store::{Entry, Event, Listing, Revision, Store, StoreError, Watch};
 pub use redb::{RedbLimits, RedbStore};
 pub use watched::{Change, Freshness, Update, WatchedPrefix};
 

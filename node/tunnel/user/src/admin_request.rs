@@ -7,7 +7,7 @@ use bytes::Bytes;
 use http::header::HOST;
 use http::request::Builder;
 use http_body_util::Full;
-use mesh_config::api::admin_api::ApiError;
+use mesh_api::admin_api::ApiError;
 use mesh_io::http::fetch;
 use serde::de::DeserializeOwned;
 

@@ -2,7 +2,7 @@
 //! all messages name the same remedy.
 
 use certs::{Credentials, format_utc};
-use mesh_config::api::sso::JOB_PREFIX;
+use mesh_api::sso::JOB_PREFIX;
 
 /// How long before the end commands warn, in seconds.
 const WARNING_SECS: i64 = 15 * 60;

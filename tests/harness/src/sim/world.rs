@@ -17,6 +17,7 @@ use node::clock::WallClock;
 use node::config::{AgentConfig, NodeConfig, ProxyConfig, Settings};
 use node::hooks::Hooks;
 use node::random::Random;
+use node::store::Store;
 use prometheus::process_collector::ProcessCollector;
 use tempfile::TempDir;
 use tokio::task::JoinSet;
@@ -74,6 +75,7 @@ struct Node {
     name: String,
     settings: Settings,
     hooks: Hooks,
+    store: Option<Arc<dyn Store>>,
     clock: Arc<Clock>,
     starts: u64,
     bound: Option<Bound>,
@@ -203,6 +205,7 @@ impl World {
                 settings: config.clone().into(),
                 config,
                 hooks: Hooks::default(),
+                store: None,
             };
             change(index, &mut plan)?;
             if let Some(dir) = &plan.config.state_dir
@@ -213,7 +216,9 @@ impl World {
                 std::fs::write(dir.join("epoch"), format!("{EPOCH}\n"))?;
             }
             plan.settings.0.base = NodeConfig::Proxy(Box::new(plan.config));
-            let node = self.start(name, host, plan.settings, plan.hooks).await?;
+            let node = self.add(name, host, plan.settings, plan.hooks);
+            self.nodes[node.index].store = plan.store;
+            self.build(node).await?;
             self.proxies.push(node);
             started.push(node);
         }
@@ -275,21 +280,11 @@ impl World {
                 None => self.net.add_host(&name),
             };
             plan.settings.0.base = NodeConfig::Agent(Box::new(plan.config));
-            started.push(self.start(name, host, plan.settings, plan.hooks).await?);
+            let node = self.add(name, host, plan.settings, plan.hooks);
+            self.build(node).await?;
+            started.push(node);
         }
         Ok(started)
-    }
-
-    async fn start(
-        &mut self,
-        name: String,
-        host: HostId,
-        settings: Settings,
-        hooks: Hooks,
-    ) -> Result<NodeId> {
-        let node = self.add(name, host, settings, hooks);
-        self.build(node).await?;
-        Ok(node)
     }
 
     fn add(&mut self, name: String, host: HostId, settings: Settings, hooks: Hooks) -> NodeId {
@@ -298,6 +293,7 @@ impl World {
             name,
             settings,
             hooks,
+            store: None,
             clock: Arc::new(self.clock.for_host()),
             starts: 0,
             bound: None,
@@ -316,6 +312,7 @@ impl World {
             random: Random::seeded(mix(mix(self.seed ^ id.index as u64) ^ node.starts)),
             clock: WallClock::of(node.clock.clone()),
             hooks: node.hooks.clone(),
+            store: node.store.clone(),
             log: None,
             config_text: String::new(),
         }

@@ -3,7 +3,7 @@
 
 use std::fs;
 
-use mesh_config::api::sso::web::{CALLBACK_PATH, REDEEM_PATH, START_PATH};
+use mesh_api::sso::web::{CALLBACK_PATH, REDEEM_PATH, START_PATH};
 use mesh_harness::Result;
 use mesh_harness::sso::browser::with_parameter;
 use mesh_harness::sso::{CLIENT_ID, Provider};

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
 use certs::Kind;
-use mesh_config::api::admin_api::SharedConfig;
+use mesh_api::admin_api::SharedConfig;
 use mesh_config::{AuthFiles, resolve};
 use mesh_harness::Result;
 use mesh_harness::sim::{HostId, NodeId, Service, World};

@@ -10,7 +10,8 @@ use super::super::container::DOCKER;
 use super::super::support::{DEV, Office, ROOT, in_session};
 use super::start;
 
-const RECORDED: &str = include_str!("../../../../node/sessions/develop/src/kubernetes/services/names.json");
+const RECORDED: &str =
+    include_str!("../../../../node/sessions/develop/src/kubernetes/services/names.json");
 
 /// Each host of `data` answers on port 80 with its address, and `db-0` also on a port that no object declares.
 const HOSTS: &str = r"

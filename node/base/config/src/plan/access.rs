@@ -5,13 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::path::Path;
 
+use mesh_api::sso::{PERSON_PREFIX, RENAMES_PEOPLE};
 use mesh_proto::allow::AllowList;
 use mesh_proto::target::Target;
 use serde::Serialize;
 
 use super::admissions::{AdmissionChanges, clients};
 use super::{grants, sites};
-use crate::api::sso::{PERSON_PREFIX, RENAMES_PEOPLE};
 use crate::rights::{listed, texts};
 use crate::secret::Digest;
 use crate::{AgentSpec, DenyList, IngressAuth, NodeSpec, ProxySpec, RoleConfig, TokenTable};

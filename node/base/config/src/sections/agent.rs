@@ -11,8 +11,7 @@ use certs::Credentials;
 use mesh_proto::allow::{AllowList, AllowRule};
 use mesh_proto::name::{NodeName, ServiceName};
 use mesh_proto::resume::TIMEOUT_MAX;
-use mesh_proto::target::Target;
-use mesh_proto::target::{DialTarget, IpProtocol};
+use mesh_proto::target::{DialTarget, IpProtocol, Target};
 use mesh_proto::wire::Protocol;
 
 use super::common::{CommonConfig, drain_deadline};
@@ -294,7 +293,7 @@ fn service_address() -> Setting<Target> {
 
 fn host_name() -> Setting<String> {
     string("host name", |check, key, text| {
-        if crate::api::workload::is_host_name(text) {
+        if mesh_api::workload::is_host_name(text) {
             return Some(text.to_lowercase());
         }
         check.reject(

@@ -5,6 +5,7 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use ipnet::IpNet;
+use mesh_api::kube::{INGRESS_URL_FORM, ingress_url};
 use mesh_proto::flow::{IDLE_TIMEOUT, IDLE_TIMEOUT_RANGE};
 use mesh_proto::target::TargetRange;
 
@@ -16,7 +17,6 @@ use super::ingress::IngressSection;
 use super::ingress_gateway;
 use super::ingress_port;
 use super::ingress_spec::IngressProtocol;
-use crate::api::kube::{INGRESS_URL_FORM, ingress_url};
 use crate::checker::Checker;
 use crate::declare::{Section as _, section};
 use crate::key::full_key;

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
 use certs::Inspection;
+use mesh_api::expiry::Lifetime;
 use mesh_proto::remedy::Remedy;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -13,7 +14,6 @@ use super::acme::{
     AccountBinding, AcmeSettings, decode_key, parse_contact, parse_directory, parse_kid,
 };
 use super::sso::{SecretFile, secret_file};
-use crate::api::expiry::Lifetime;
 use crate::checker::Checker;
 use crate::declare::section;
 use crate::key::full_key;

@@ -4,7 +4,6 @@ use std::path::{Path, PathBuf};
 
 use certs::{Credentials, Kind, PEM_BYTES_MAX};
 use data_encoding::BASE64;
-
 use mesh_proto::remedy::Remedy;
 
 use super::renewal::CredentialFiles;
@@ -31,7 +30,9 @@ pub(super) fn content(check: &mut Checker<'_>) -> Option<String> {
     }
     let value = check.written(KEY)?.as_str()?;
     let decoded = BASE64.decode(value.replace(char::is_whitespace, "").as_bytes());
-    let decoded = decoded.ok().and_then(|it| certs::decode_text(&it).ok());
+    let decoded = decoded
+        .ok()
+        .and_then(|it| mesh_files::text::decode_text(&it).ok());
     let text = decoded.unwrap_or_else(|| value.to_owned());
     JoinFile::is_resembled_by(&text).then(|| {
         check.show(KEY, CONTENT_NAME);

@@ -1,10 +1,10 @@
 //! `[kubernetes]`
 
+use mesh_api::tap::is_image;
 use mesh_proto::name::NodeName;
 use mesh_proto::remedy::Remedy;
 
 use super::kubernetes_access::{self, AccessRule};
-use crate::api::tap::is_image;
 use crate::checker::Checker;
 use crate::declare::section;
 use crate::errors::quoted;

@@ -1,10 +1,10 @@
 //! `[[kubernetes.access]]`
 
+use mesh_api::kube::NAME_PREFIX;
 use mesh_proto::grant::PrincipalPattern;
 
 use super::grant::patterns;
 use super::sets;
-use crate::api::kube::NAME_PREFIX;
 use crate::checker::Checker;
 use crate::declare::settings;
 use crate::errors::quoted;

@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::HeaderValue;
+use mesh_api::sso;
 use mesh_proto::remedy::Remedy;
 use mesh_proto::site::NameMatch;
 use mesh_proto::{NodeName, Target};
@@ -33,7 +34,6 @@ use super::header_edits::{HeaderEdits, header_edits, secret_header_edits};
 use super::ingress::IngressConfig;
 use super::site_auth::{LoginUrl, SiteAuthSection};
 use super::site_table::SITES_INGRESSES_MAX;
-use crate::api::sso;
 use crate::checker::Checker;
 use crate::declare::section;
 use crate::key::full_key;

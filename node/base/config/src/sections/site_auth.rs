@@ -7,6 +7,7 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 use http::{HeaderName, Uri};
+use mesh_api::sso::{PATH, PERSON_PREFIX, SERVICE};
 use mesh_proto::actor::{Actor, GROUP_PREFIX};
 use mesh_proto::name::{InvalidName, NodeName, UserGroup};
 use mesh_proto::principal::Principal;
@@ -17,7 +18,6 @@ use serde_json::json;
 
 use super::auth::{AuthMethod, IngressAuth, IngressAuthSection, load_tokens};
 use super::site::Site;
-use crate::api::sso::{PATH, PERSON_PREFIX, SERVICE};
 use crate::checker::Checker;
 use crate::declare::section;
 use crate::errors::WarningKind;

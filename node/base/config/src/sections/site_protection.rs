@@ -4,7 +4,7 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use ipnet::Ipv4Net;
-
+use mesh_api::workload::names::is_localhost;
 use mesh_proto::remedy::Remedy;
 
 use super::auth::IngressAuth;
@@ -12,7 +12,6 @@ use super::clients::ClientNetworks;
 use super::ingress::IngressConfig;
 use super::site::Site;
 use crate::ProxySpec;
-use crate::api::workload::names::is_localhost;
 use crate::checker::Checker;
 use crate::key::full_key;
 

@@ -5,17 +5,17 @@ use std::fmt;
 use std::time::Duration;
 
 use certs::ssh::SshKey;
+use mesh_api::jws::KeySet;
+use mesh_api::sso::{JOB_PREFIX, Redirect, SERVICE, secure_url};
 use mesh_proto::name::{Cluster, LABEL_BYTES_MAX, NodeName, USER_GROUPS_MAX, UserGroup};
 use mesh_proto::remedy::Remedy;
 use serde_json::Value;
 
 use super::agent::ServiceSection;
 use super::authorities::Authorities;
-use crate::api::sso::{JOB_PREFIX, Redirect, SERVICE, secure_url};
 use crate::checker::Checker;
 use crate::declare::{section, settings};
 use crate::errors::quoted;
-use crate::jws::KeySet;
 use crate::key::{Shape, full_key};
 use crate::setting::Setting;
 use crate::values::{

@@ -2,7 +2,8 @@
 
 use std::path::PathBuf;
 
-use certs::{PEM_BYTES_MAX, decode_pem, decode_text};
+use certs::PEM_BYTES_MAX;
+use mesh_files::text::{decode_pem, decode_text};
 
 use super::proxy::ProxySection;
 use crate::checker::Checker;

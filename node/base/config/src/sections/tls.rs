@@ -8,12 +8,12 @@ use std::time::Duration;
 use certs::{
     Credentials, CredentialsError, FileError, Kind, PEM_BYTES_MAX, PemMistake, format_utc,
 };
+use mesh_api::expiry::Lifetime;
 use mesh_proto::name::NodeName;
 use mesh_proto::remedy::Remedy;
 use rustls::pki_types::UnixTime;
 
 use super::renewal::{self, CredentialFiles};
-use crate::api::expiry::Lifetime;
 use crate::checker::Checker;
 use crate::declare::section;
 use crate::input::{HUNG, HUNG_REMEDY};

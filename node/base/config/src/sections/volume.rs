@@ -2,10 +2,10 @@
 
 use std::path::PathBuf;
 
+use mesh_api::workload::VOLUMES_MAX;
 use mesh_proto::name::ServiceName;
 
 use super::workload::absolute_path;
-use crate::api::workload::VOLUMES_MAX;
 use crate::checker::Checker;
 use crate::declare::settings;
 use crate::input;

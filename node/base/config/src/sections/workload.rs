@@ -6,6 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
+use mesh_api::workload::{
+    FILES_MAX, SERVICE, VARIABLES_BYTES_MAX, WorkloadName, is_file_path, is_variable_name,
+    is_variable_value,
+};
 use mesh_proto::grant::PrincipalPattern;
 use mesh_proto::name::{NodeName, ServiceName};
 use mesh_proto::target::Target;
@@ -17,10 +21,6 @@ use super::grant::{pattern_list, patterns};
 use super::kubernetes::KubernetesSettings;
 use super::sets;
 use super::volume::{PodVolumeAccess, VolumeConfig, volumes};
-use crate::api::workload::{
-    FILES_MAX, SERVICE, VARIABLES_BYTES_MAX, WorkloadName, is_file_path, is_variable_name,
-    is_variable_value,
-};
 use crate::checker::Checker;
 use crate::declare::settings;
 use crate::errors::quoted;
@@ -249,7 +249,7 @@ impl SessionsConfig {
             .namespace
             .as_ref()
             .or(self.kubernetes.namespaces.first());
-        let mut names = crate::api::workload::host_names(service.as_str(), namespace);
+        let mut names = mesh_api::workload::host_names(service.as_str(), namespace);
         for alias in self
             .services
             .get(service)
@@ -442,7 +442,8 @@ fn sources(path: Setting<PathBuf>) -> Setting<Vec<PathBuf>> {
 fn env_file() -> Setting<PathBuf> {
     path().and_then(|check, key, path| {
         let bytes_max = VARIABLES_BYTES_MAX as u64;
-        if let Some(error) = input::encoding_error(&path, bytes_max, certs::decode_text) {
+        if let Some(error) = input::encoding_error(&path, bytes_max, mesh_files::text::decode_text)
+        {
             let warning = format!(
                 "{} {error}; sessions fail until you {}",
                 path.display(),

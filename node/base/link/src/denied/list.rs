@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use data_encoding::BASE64;
 use http::StatusCode;
-use mesh_config::api::admin_api::{ListedDenial, ListedDenials, Problem, ProblemKind};
+use mesh_api::admin_api::{ListedDenial, ListedDenials, Problem, ProblemKind};
 use mesh_config::{DenyEntry, DenyList, InvalidDenyEntry, SharedDenials};
 use mesh_io::changes::Changes;
 use mesh_io::live::Live;

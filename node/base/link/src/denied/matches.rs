@@ -2,7 +2,7 @@
 
 use certs::{Inspection, Subject, Terms};
 use data_encoding::HEXLOWER;
-use mesh_config::api::admin_api::DenyMatches;
+use mesh_api::admin_api::DenyMatches;
 use mesh_config::{DenyEntry, DenyList, NodeSpec, RoleConfig};
 use rustls_pki_types::CertificateDer;
 

@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use certs::FileKinds;
 use data_encoding::BASE64;
+use mesh_files::read::FileKinds;
 use mesh_io::disk::write_in_time;
 use mesh_os::fs::create_private_dir_all;
 use mesh_proto::denials::{Denial, Record};
@@ -79,7 +79,7 @@ impl Denials {
     /// # Errors
     /// Returns [`ErrorKind::InvalidData`] if the file is not a list of this cluster.
     pub fn merge_file(&self, path: &Path) -> io::Result<()> {
-        let bytes = match certs::read_file(path, FILE_BYTES_MAX, FileKinds::Regular) {
+        let bytes = match mesh_files::read::read_file(path, FILE_BYTES_MAX, FileKinds::Regular) {
             Ok(bytes) => bytes,
             // A directory that cannot be searched has never had the file of this node.
             Err(_)

@@ -2,8 +2,8 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
+use mesh_api::kube;
 use mesh_config::AgentSelector;
-use mesh_config::api::kube;
 use mesh_proto::name::{AgentRef, Cluster};
 use mesh_proto::target::{HostName, InvalidTarget, Target};
 

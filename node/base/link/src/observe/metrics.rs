@@ -18,16 +18,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
 use certs::Credentials;
+use mesh_api::admin_api::{Expiry, Traffic};
+use mesh_api::expiry::Lifetime;
 use mesh_config::ConfigDigest;
-use mesh_config::api::admin_api::{Expiry, Traffic};
-use mesh_config::api::expiry::Lifetime;
 use mesh_io::changes::Watcher;
 use mesh_io::live::Live;
 use mesh_quic::meter::StreamMetrics;
 #[doc(hidden)]
 pub use mesh_quic::meter::{OnEnd, StreamMeter, StreamTotals};
-pub use mesh_quic::metric::{Declaration, Label, Metric, Table};
-pub use mesh_quic::metrics;
 pub use prometheus::Registry;
 use prometheus::core::Collector;
 use prometheus::{Histogram, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, TextEncoder};
@@ -146,7 +144,7 @@ impl NodeMetrics {
         let cut = catalog::STREAMS_CUT.register(registry)?;
         let build = catalog::BUILD_INFO.register(registry)?;
         build.with_label_values(&[env!("CARGO_PKG_VERSION")]).set(1);
-        registry.register(Box::new(crate::observe::log::dropped_lines()?))?;
+        registry.register(Box::new(mesh_log::dropped_lines()?))?;
         Ok(Self {
             streams: StreamMetrics::new(registry)?,
             flows: Arc::new(FlowMetrics::new(registry)?),

@@ -8,9 +8,9 @@ use std::fmt::Display;
 use std::time::Duration;
 
 use certs::format_utc;
+use mesh_api::admin_api::{Problem, ProblemKind};
+use mesh_api::expiry::Lifetime;
 use mesh_config::ConfigErrors;
-use mesh_config::api::admin_api::{Problem, ProblemKind};
-use mesh_config::api::expiry::Lifetime;
 use mesh_io::disk;
 use mesh_io::live::Live;
 use mesh_io::message::list_first;
@@ -19,7 +19,6 @@ use mesh_quic::stall::StallBudget;
 use prometheus::{IntGaugeVec, Registry};
 use tokio::time::Instant;
 
-use super::log;
 use super::metrics::catalog::PROBLEMS;
 use crate::observe::metrics::{MetricsError, gauge_value};
 
@@ -339,7 +338,7 @@ pub fn slow_readers(budget: &StallBudget) -> Option<Problem> {
 
 /// Returns the problem if this process has dropped lines of its log recently.
 pub fn dropped_log_lines() -> Option<Problem> {
-    (log::last_drop()?.elapsed() < DROPPED_LINE_AGE_MAX).then(|| {
+    (mesh_log::last_drop()?.elapsed() < DROPPED_LINE_AGE_MAX).then(|| {
         Problem::new(
             ProblemKind::LogDropped,
             "lines of the log were dropped in the last five minutes".into(),
@@ -411,7 +410,7 @@ fn due<'p>(
 
 #[cfg(test)]
 mod tests {
-    use mesh_config::api::admin_api::ProblemKind;
+    use mesh_api::admin_api::ProblemKind;
 
     use super::*;
 
@@ -488,7 +487,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_dropped_line_is_a_problem_for_five_minutes() {
         assert_eq!(dropped_log_lines(), None);
-        log::count_dropped_lines(1);
+        mesh_log::count_dropped_lines(1);
         tokio::time::advance(Duration::from_secs(299)).await;
         assert!(dropped_log_lines().is_some_and(|problem| problem.is(ProblemKind::LogDropped)));
         tokio::time::advance(Duration::from_secs(1)).await;

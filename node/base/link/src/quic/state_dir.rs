@@ -10,9 +10,10 @@ use std::fs::{self, File, Metadata, TryLockError};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-use certs::atomic::{self, Durability, FileAccess};
-use certs::{Credentials, FileKinds};
+use certs::Credentials;
 use data_encoding::BASE64;
+use mesh_files::atomic::{self, Durability, FileAccess};
+use mesh_files::read::FileKinds;
 use mesh_os::fs::{is_elevated, is_own, other_readers};
 use mesh_quic::keys::EndpointKeys;
 use rand::Rng;
@@ -302,7 +303,11 @@ fn read(path: &Path) -> Result<Option<Vec<u8>>, StateError> {
 /// Reads a file of the state directory.
 pub fn read_bounded(path: &Path) -> std::io::Result<Vec<u8>> {
     const FILE_BYTES_MAX: u64 = 1 << 20;
-    Ok(certs::read_file(path, FILE_BYTES_MAX, FileKinds::Regular)?)
+    Ok(mesh_files::read::read_file(
+        path,
+        FILE_BYTES_MAX,
+        FileKinds::Regular,
+    )?)
 }
 
 /// Replaces a file atomically: after a crash or an error, it has its previous content.

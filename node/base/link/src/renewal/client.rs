@@ -7,7 +7,7 @@ use certs::{Credentials, Renewal, Renewed};
 use data_encoding::BASE64;
 use http::{Request, StatusCode, header};
 use http_body_util::Full;
-use mesh_config::api::admin_api::ApiError;
+use mesh_api::admin_api::ApiError;
 use mesh_io::clock::WallClock;
 use mesh_io::http::fetch;
 use mesh_proto::text::truncated;

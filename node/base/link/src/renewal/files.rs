@@ -5,10 +5,10 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
-use certs::atomic;
 use certs::{Inspection, Renewed, Subject, Terms, format_utc};
 use mesh_config::join::JoinFile;
 use mesh_config::{CredentialFiles, RENEWED_FILE_PREFIX, ReplacedCertificates, StateFile};
+use mesh_files::atomic;
 use mesh_io::disk::write_in_time;
 use mesh_os::fs::{Lock, canonicalize, create_private_dir_all, try_lock};
 use rustls_pki_types::CertificateDer;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use certs::{Credentials, Renewed, format_utc};
-use mesh_config::api::expiry::{self, Lifetime};
+use mesh_api::expiry::{self, Lifetime};
 use mesh_config::{
     CredentialFiles, RenewalSettings, ReplacedCertificates, StateFile, expired_text,
 };

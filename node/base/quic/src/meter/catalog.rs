@@ -1,9 +1,7 @@
 //! The declarations of the metrics of streams. Their names, help texts and labels are released.
 
+use mesh_metrics::{Declaration, Label, Table, metrics};
 use prometheus::{Counter, IntCounter, IntCounterVec, IntGauge};
-
-use crate::metric::{Declaration, Label, Table};
-use crate::metrics;
 
 /// The rows of these metrics in the manual.
 pub const METRIC_TABLES: &[Table] = &[STREAMS_TABLE];

@@ -1,6 +1,6 @@
 //! Email addresses in place of the names of users.
 
-use mesh_config::api::admin_api::{Person, PersonQuery};
+use mesh_api::admin_api::{Person, PersonQuery};
 use mesh_proto::name::NodeName;
 
 use super::{AdminClient, ClientError, with_query};

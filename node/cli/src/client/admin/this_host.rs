@@ -5,10 +5,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use mesh_config::AdminListen;
-use mesh_config::CommonConfig;
-use mesh_config::api::admin_api::Status;
+use mesh_api::admin_api::Status;
 use mesh_config::setup_layout::{ADMIN_SOCKET, RUNTIME_ROOT, STATE_ROOT};
+use mesh_config::{AdminListen, CommonConfig};
 use mesh_io::net::{Network as _, SystemNetwork};
 use mesh_os::net::origin;
 use mesh_os::socket_dir;

@@ -17,12 +17,12 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use certs::atomic::{self, Durability, FileAccess};
 use certs::ssh::SshKey;
 use certs::{Credentials, format_utc};
 use mesh_config::DEFAULT_SIGNER;
 use mesh_config::input::read_text;
 use mesh_config::join::JoinFile;
+use mesh_files::atomic::{self, Durability, FileAccess};
 use mesh_os::dirs::{USER_CONFIG_VARIABLE, user_config};
 use mesh_os::fs::Lock;
 use mesh_proto::name::{Cluster, NodeName};

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, ensure};
 use certs::{Credentials, format_utc};
-use mesh_config::api::expiry;
+use mesh_api::expiry;
 use mesh_config::input::read_text;
 use mesh_config::{CredentialFiles, ReplacedCertificates};
 use mesh_io::clock::WallClock;

@@ -99,7 +99,7 @@ mod tests {
         let cluster = "example.com".parse().unwrap();
         let appended = "user:bob\r\n".encode_utf16().flat_map(u16::to_le_bytes);
         let bytes: Vec<u8> = appended.chain(*b"agent:a1\n").collect();
-        let text = certs::decode_lossy(&bytes);
+        let text = mesh_files::text::decode_lossy(&bytes);
         let found: Vec<_> = entries(&text, true, &cluster).collect();
         let expected =
             ["user:bob", "agent:a1"].map(|line| DenyEntry::parse(line, &cluster).unwrap());

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use mesh_config::{LOG_FILE_BYTES_DEFAULT, Sources};
-use mesh_link::observe::log::LogFile;
+use mesh_log::LogFile;
 use mesh_os::service::Work;
 
 use super::serve;

@@ -19,7 +19,7 @@ use std::path::PathBuf;
 
 use certs::{Kind, format_utc};
 use clap::Args;
-use mesh_config::api::admin_api::DenyMatches;
+use mesh_api::admin_api::DenyMatches;
 use mesh_config::{DenyEntry, DenyList};
 use mesh_io::clock::WallClock;
 use mesh_proto::denials::SIGNED_MAX;

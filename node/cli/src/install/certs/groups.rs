@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use certs::{Identity, Kind, Terms};
 use clap::Args;
-use mesh_config::api::sso::{JOB_PREFIX, PERSON_PREFIX};
+use mesh_api::sso::{JOB_PREFIX, PERSON_PREFIX};
 use mesh_proto::name::{USER_GROUPS_MAX, UserGroup};
 
 use super::usage;

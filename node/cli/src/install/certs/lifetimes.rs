@@ -2,12 +2,12 @@
 
 use std::path::{Path, PathBuf};
 
-use certs::atomic::{self, Durability, FileAccess};
 use certs::{DAYS_MAX, LEAF_DAYS};
 use clap::Args;
 use clap::builder::RangedI64ValueParser;
 use mesh_config::Lifetimes;
 use mesh_config::setup_layout::may_exist;
+use mesh_files::atomic::{self, Durability, FileAccess};
 use mesh_os::fs::USES_ACCESS_LISTS;
 
 use super::{authority_dir, serve};

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use certs::{Validity, format_utc};
-use mesh_config::api::admin_api::ListedDenial;
+use mesh_api::admin_api::ListedDenial;
 use mesh_config::{DenyEntry, DenyList, ProxySpec};
 use mesh_link::denied::{self, Authorities, DenialRole, Denials, FILE_NAME};
 use mesh_proto::denials::{Denial, Scope, Statement};

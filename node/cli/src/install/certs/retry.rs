@@ -2,7 +2,7 @@
 
 use clap::Args;
 use http::Method;
-use mesh_config::api::admin_api::{AcmeOrder, AcmeOrderState, AcmeRetry, AcmeRetryRequest};
+use mesh_api::admin_api::{AcmeOrder, AcmeOrderState, AcmeRetry, AcmeRetryRequest};
 
 use crate::client::admin::{self, AdminArgs, json};
 use crate::terminal::error::CliError;

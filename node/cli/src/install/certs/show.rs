@@ -53,7 +53,10 @@ pub(super) fn run(args: &ShowArgs) -> Result<String, CliError> {
 fn read_certificates(path: &Path) -> Result<(&Path, Vec<u8>), CliError> {
     let (name, pem) = if path == Path::new("-") {
         let (name, text) = read_input(path)?;
-        (name, certs::decode_pem(text.as_bytes()).map_err(failed)?)
+        (
+            name,
+            mesh_files::text::decode_pem(text.as_bytes()).map_err(failed)?,
+        )
     } else {
         match certs::read_pem(path) {
             // The remedy of this error is for a path in a config.

@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
+use mesh_api::admin_api::DenyScope;
 use mesh_config::RoleSpec;
-use mesh_config::api::admin_api::DenyScope;
 use mesh_io::message::shell_word;
 use mesh_proxy::ProxyHistory;
 

@@ -1,6 +1,6 @@
 //! Refuses a change that followers cannot get, and waits until they have applied any other.
 
-use mesh_config::api::admin_api::{Follower, FollowerState, SharedConfig};
+use mesh_api::admin_api::{Follower, FollowerState, SharedConfig};
 use mesh_config::snapshot::SavedSnapshot;
 use mesh_config::{ConfigFiles, ProxySpec, Sources};
 use mesh_link::observe::problems::listed;

@@ -7,9 +7,10 @@ use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-use certs::{Credentials, FileKinds};
+use certs::Credentials;
 use mesh_config::join::JoinFile;
 use mesh_config::{AdminListen, ConfigFiles, Resolved, Settings, Sources};
+use mesh_files::read::FileKinds;
 use mesh_io::clock::WallClock;
 use mesh_io::message::shell_word;
 use mesh_os::fs::Lock;
@@ -322,11 +323,12 @@ impl PlannedFile {
 }
 
 pub(super) fn read(path: &Path) -> Result<String, CliError> {
-    let bytes = certs::read_file(path, FILE_BYTES_MAX, FileKinds::Regular).map_err(|error| {
-        let error = io::Error::from(error);
-        failed(format!("cannot read {}: {error}", path.display()))
-    })?;
-    certs::decode_text(&bytes)
+    let bytes =
+        mesh_files::read::read_file(path, FILE_BYTES_MAX, FileKinds::Regular).map_err(|error| {
+            let error = io::Error::from(error);
+            failed(format!("cannot read {}: {error}", path.display()))
+        })?;
+    mesh_files::text::decode_text(&bytes)
         .map_err(|error| failed(format!("{} {error}: {}", path.display(), error.remedy())))
 }
 

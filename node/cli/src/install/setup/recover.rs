@@ -6,7 +6,7 @@ use std::path::Path;
 
 use clap::{ArgGroup, Args};
 use http::Method;
-use mesh_config::api::admin_api::{
+use mesh_api::admin_api::{
     FetchSharedConfig, Follower, FollowerState, KeepSharedConfig, SharedConfig,
 };
 use mesh_config::snapshot::SavedSnapshot;

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use clap::Args;
-use mesh_config::api::admin_api::SharedConfig;
+use mesh_api::admin_api::SharedConfig;
 use mesh_config::snapshot::SavedSnapshot;
 use mesh_config::{ConfigFiles, ProxySpec, ReloadPlan, is_included_name, list_included};
 use mesh_io::message::has_pem_key;

@@ -5,7 +5,7 @@ mod scheme;
 mod sso;
 
 use clap::Args;
-use mesh_config::api::admin_api::ExplainRequest;
+use mesh_api::admin_api::ExplainRequest;
 use mesh_config::{IngressAuth, Site, WarningKind};
 use mesh_proto::name::NodeName;
 use mesh_proto::remedy::Remedy;

@@ -14,7 +14,7 @@ use std::path::PathBuf;
 use std::str::FromStr;
 
 use clap::Args;
-use mesh_config::api::sso::{JOB_PREFIX, PERSON_PREFIX, Redirect};
+use mesh_api::sso::{JOB_PREFIX, PERSON_PREFIX, Redirect};
 use mesh_proto::name::{Cluster, NodeName, UserGroup};
 use mesh_proto::target::HostName;
 

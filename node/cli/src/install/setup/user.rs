@@ -5,8 +5,8 @@ mod remove;
 
 use certs::Kind;
 use clap::Args;
+use mesh_api::sso::{JOB_PREFIX, PERSON_PREFIX};
 use mesh_config::Site;
-use mesh_config::api::sso::{JOB_PREFIX, PERSON_PREFIX};
 use mesh_io::message::shell_word;
 use mesh_proto::actor::GROUP_PREFIX;
 use mesh_proto::grant::Permission;

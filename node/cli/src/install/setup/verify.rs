@@ -4,11 +4,11 @@
 use std::time::Duration;
 
 use http::{Method, StatusCode};
-use mesh_config::CommonConfig;
-use mesh_config::api::admin_api::{
+use mesh_api::admin_api::{
     DenyMatches, DenyQuery, DenyScope, DetailedExplanation, ExplainRequest, Peer, ProblemKind,
     ReloadState, SiteList, SiteTls, SiteTlsState, SitesQuery, Status, Step, StepState,
 };
+use mesh_config::CommonConfig;
 use mesh_proto::remedy::Remedy;
 use mesh_proto::target::{IpProtocol, Target};
 use tokio::time::{Instant, sleep, timeout};

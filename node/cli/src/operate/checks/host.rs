@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use certs::format_utc;
 use futures_util::stream::{self, StreamExt as _};
-use mesh_config::api::expiry::{Lifetime, future_warning};
+use mesh_api::expiry::{Lifetime, future_warning};
 use mesh_config::{AgentConfig, CommonConfig, DefaultShards, NodeConfig, NodeSpec};
 use mesh_io::clock::WallClock;
 use mesh_io::net::{self, Network as _, connector};

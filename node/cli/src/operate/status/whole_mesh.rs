@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use mesh_config::api::admin_api::MeshStatus;
+use mesh_api::admin_api::MeshStatus;
 
 use super::{details, headline, problem_count};
 use crate::operate::scope::{indented, missing_text, names};

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use http::Request;
 use http::header::CONTENT_TYPE;
 use http::request::Builder;
-use mesh_config::api::admin_api::{AccessDecision, AccessRequest, Route, StepState};
+use mesh_api::admin_api::{AccessDecision, AccessRequest, Route, StepState};
 use mesh_user::spec::ForwardSpec;
 use mesh_user::{UserDialer, admin_request};
 use serde::de::DeserializeOwned;

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use certs::{Credentials, Kind, format_utc};
 use clap::Args;
 use data_encoding::BASE64;
-use mesh_config::api::tap::is_image;
+use mesh_api::tap::is_image;
 use mesh_config::join::JoinFile;
 use mesh_config::{KindName, NameOrAny};
 use mesh_io::clock::WallClock;

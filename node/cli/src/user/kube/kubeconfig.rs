@@ -12,8 +12,8 @@ use std::path::{MAIN_SEPARATOR, Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
-use certs::atomic::{self, Durability, FileAccess};
 use mesh_config::input::read_bounded;
+use mesh_files::atomic::{self, Durability, FileAccess};
 use serde_json::Value;
 use tempfile::TempPath;
 

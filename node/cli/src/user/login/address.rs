@@ -4,7 +4,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use http::uri::Authority;
-use mesh_config::api::sso::PATH;
+use mesh_api::sso::PATH;
 use mesh_proto::name::Cluster;
 use rustls_pki_types::ServerName;
 

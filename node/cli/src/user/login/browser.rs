@@ -12,7 +12,7 @@ use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
 use data_encoding::BASE64URL_NOPAD;
 use http::{Method, StatusCode, Uri};
-use mesh_config::api::sso::{BrowserStart, Proof, Redirect, secure_url, switch_prompt};
+use mesh_api::sso::{BrowserStart, Proof, Redirect, secure_url, switch_prompt};
 use mesh_io::http::serve::{CLOSE_GRACE, serve};
 use mesh_io::tasks::Tasks;
 use mesh_os::browser;

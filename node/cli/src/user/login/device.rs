@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use mesh_config::api::sso::{DeviceStart, Proof};
+use mesh_api::sso::{DeviceStart, Proof};
 use mesh_io::throttle::Throttle;
 use tokio::time::{Instant, sleep};
 

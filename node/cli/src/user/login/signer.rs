@@ -11,11 +11,11 @@ use http::header::{
 use http::{Request, Response, StatusCode};
 use http_body_util::Full;
 use hyper_util::rt::TokioIo;
-use mesh_config::TransportSettings;
-use mesh_config::api::sso::{
+use mesh_api::sso::{
     BODY_BYTES_MAX, FINISH_PATH, FinishRequest, Finished, Pending, START_PATH, StartRequest,
     TEST_PATH, TestRequest, Tested,
 };
+use mesh_config::TransportSettings;
 use mesh_io::clock::WallClock;
 use mesh_io::http::fetch;
 use mesh_io::net::SystemNetwork;

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use certs::ssh::SshKey;
 use certs::{Credentials, Csr, Identity, KeyKind, Kind, format_utc};
-use mesh_config::api::sso::{BODY_BYTES_MAX, FinishRequest, Finished, Proof};
+use mesh_api::sso::{BODY_BYTES_MAX, FinishRequest, Finished, Proof};
 use mesh_config::join::JoinFile;
 use mesh_io::clock::WallClock;
 use mesh_proto::name::Cluster;

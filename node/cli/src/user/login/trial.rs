@@ -1,6 +1,6 @@
 //! `mesh login --test`: prints the result of the signer's rules for an account.
 
-use mesh_config::api::sso::{Proof, TestRequest, TestVerdict, Tested};
+use mesh_api::sso::{Proof, TestRequest, TestVerdict, Tested};
 use mesh_io::escape;
 use mesh_proto::name::UserGroup;
 

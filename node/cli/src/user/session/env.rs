@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context as _, Result};
 use clap::Args;
-use mesh_config::api::workload::Workload;
+use mesh_api::workload::Workload;
 use mesh_session::control::{self, ControlRequest};
 use mesh_session::environment::VariableFilter;
 use mesh_session::export::{Export, ExportFile, Format, inexact_warning};

@@ -7,7 +7,7 @@ use std::path::Path;
 use anyhow::{Context as _, Result, bail};
 use clap::error::ErrorKind;
 use clap::{Arg, ArgAction, CommandFactory as _, Parser};
-use mesh_config::api::workload::sha256;
+use mesh_api::workload::sha256;
 use mesh_config::input::read_text;
 use mesh_config::syntax::parse_table;
 use mesh_config::truncated;

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use mesh_config::api::workload::{CURRENT_VALUES, POD_SETTINGS, Workload, is_variable_name};
+use mesh_api::workload::{CURRENT_VALUES, POD_SETTINGS, Workload, is_variable_name};
 use mesh_proto::wire::clean_message;
 use mesh_session::control::{SessionInfo, SessionState};
 use mesh_session::environment::VariableFilter;

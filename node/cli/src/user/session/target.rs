@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 use futures_util::future::join_all;
-use mesh_config::api::admin_api::Services;
-use mesh_config::api::workload::WorkloadName;
+use mesh_api::admin_api::Services;
+use mesh_api::workload::WorkloadName;
 use mesh_io::tasks::Tasks;
 use mesh_proto::grant::AgentPattern;
 use mesh_proto::name::NodeName;

@@ -4,7 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mesh_config::api::workload::read_head;
+use mesh_api::workload::read_head;
 use mesh_io::changes::Watcher;
 use mesh_io::net::Socket;
 use mesh_proto::intercept::{ANSWER_TIMEOUT, EndReason};

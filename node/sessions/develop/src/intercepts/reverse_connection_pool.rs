@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
-use mesh_config::api::admin_api::{InterceptReport, InterceptReportFields};
+use mesh_api::admin_api::{InterceptReport, InterceptReportFields};
 use mesh_io::changes::Changes;
 use mesh_io::net::Socket;
 use mesh_proto::actor::{Actor, UserAttributes};

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use http::header::UPGRADE;
 use http::{Method, Request, Response, StatusCode, Version};
-use mesh_config::api::kube;
+use mesh_api::kube;
 use mesh_io::http::abandoned::HalfClosedClients;
 use mesh_io::http::hop_by_hop;
 use mesh_io::http::transparent::{self, Handler, RelayBody, Upstream};

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{Method, header};
 use hyper::rt::Executor as _;
-use mesh_config::api::tap::ContainerKind;
+use mesh_api::tap::ContainerKind;
 use mesh_proto::backoff::Backoff;
 use serde::Deserialize;
 use serde_json::{Value, json};

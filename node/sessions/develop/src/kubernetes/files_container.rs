@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use mesh_config::api::tap::{FILES, WRITABLE_FILES};
+use mesh_api::tap::{FILES, WRITABLE_FILES};
 use mesh_proto::name::NodeName;
 
 use super::KubernetesState;

@@ -17,7 +17,7 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use mesh_config::api::workload::POD_SETTINGS;
+use mesh_api::workload::POD_SETTINGS;
 use mesh_proto::name::NodeName;
 
 pub(super) use self::downward::nano_units;

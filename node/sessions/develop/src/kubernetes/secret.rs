@@ -148,10 +148,10 @@ fn patch(secret: &Secret, configured: &str, key: &str, content: &str) -> anyhow:
 
 /// In a join file, the authority may precede the certificate.
 fn leaf_of(file: &[u8]) -> Option<CertificateDer<'static>> {
-    let join = certs::decode_text(file).ok();
+    let join = mesh_files::text::decode_text(file).ok();
     match join.and_then(|text| JoinFile::parse(&text).ok()) {
         Some(join) => CertificateDer::from_pem_slice(join.cert.as_bytes()).ok(),
-        None => CertificateDer::from_pem_slice(&certs::decode_pem(file).ok()?).ok(),
+        None => CertificateDer::from_pem_slice(&mesh_files::text::decode_pem(file).ok()?).ok(),
     }
 }
 

@@ -15,7 +15,7 @@ use http_body_util::Full;
 use hyper::body::Incoming;
 use hyper_util::client::legacy;
 use hyper_util::rt::{TokioIo, TokioTimer};
-pub(super) use mesh_config::api::kube::SERVICE_ACCOUNT;
+pub(super) use mesh_api::kube::SERVICE_ACCOUNT;
 use mesh_config::input::read_bounded;
 use mesh_io::clock::WallClock;
 use mesh_io::http::executor::TrackedExecutor;

@@ -7,9 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
 use aws_lc_rs::digest;
+use mesh_api::kube::cluster_domain;
+use mesh_api::workload::{SERVICE, WorkloadService, host_names};
 use mesh_config::ServiceConfig;
-use mesh_config::api::kube::cluster_domain;
-use mesh_config::api::workload::{SERVICE, WorkloadService, host_names};
 use mesh_proto::allow::AllowList;
 use mesh_proto::name::{NodeName, ServiceName};
 use mesh_proto::target::{IpProtocol, Target};

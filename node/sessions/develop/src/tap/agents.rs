@@ -11,7 +11,7 @@ use futures_util::TryStreamExt as _;
 use h2::client::SendRequest;
 use http::{Request, StatusCode};
 use hyper::rt::Executor as _;
-use mesh_config::api::workload::ReverseQuery;
+use mesh_api::workload::ReverseQuery;
 use mesh_io::http::executor::TrackedExecutor;
 use mesh_io::http::http2::client_builder;
 use mesh_io::net::{Socket, pipe};

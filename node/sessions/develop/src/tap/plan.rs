@@ -4,7 +4,7 @@ use std::io;
 use std::net::IpAddr;
 
 use futures_util::Stream;
-use mesh_config::api::workload::ReverseQuery;
+use mesh_api::workload::ReverseQuery;
 use mesh_proto::name::ServiceName;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};

@@ -4,8 +4,8 @@ use std::io;
 use std::sync::Arc;
 
 use certs::{Identity, IdentityError, Kind, TlsError};
+use mesh_api::workload::ALPN;
 use mesh_config::AgentSpec;
-use mesh_config::api::workload::ALPN;
 use mesh_io::clock::WallClock;
 use mesh_io::net::Socket;
 use mesh_link::quic::identity;

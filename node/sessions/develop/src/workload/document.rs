@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use certs::decode_text;
-use mesh_config::api::kube::SERVICE_ACCOUNT;
-use mesh_config::api::workload::{
+use mesh_api::kube::SERVICE_ACCOUNT;
+use mesh_api::workload::{
     CURRENT_VALUES, VALUE_BYTES_MAX, VARIABLES_BYTES_MAX, Workload, WorkloadService,
     WorkloadVolume, is_variable_name, is_variable_value,
 };
 use mesh_config::input::{describe, read_open};
 use mesh_config::{AgentConfig, PodVolumeAccess, SessionsConfig, WorkloadConfig, writable_volumes};
+use mesh_files::text::decode_text;
 use mesh_link::paths::PathResolver;
 use mesh_proto::actor::Actor;
 use mesh_proto::target::{IpProtocol, Target};

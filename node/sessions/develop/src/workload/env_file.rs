@@ -1,7 +1,7 @@
 //! Parses files of `KEY=VALUE` lines by the rules of systemd's `EnvironmentFile`. Libraries for `.env` files expand
 //! `$NAME`, which would corrupt passwords and reveal the agent's own environment.
 
-use mesh_config::api::workload::is_variable_name;
+use mesh_api::workload::is_variable_name;
 
 /// An invalid line. It never contains text of the file, which may be secret.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]

@@ -8,7 +8,7 @@ use axum::extract::rejection::QueryRejection;
 use axum::extract::{Path, Query, State};
 use axum::response::{IntoResponse as _, Response};
 use http::{HeaderMap, StatusCode, header};
-use mesh_config::api::workload::{
+use mesh_api::workload::{
     EARLIER_CONNECTIONS_HEADER, ReverseQuery, TAP_HEADER, UPGRADE, WARNING_HEADER,
 };
 use mesh_proto::intercept::{EndReason, InterceptRule, OpenError, exposed_name};

@@ -1,8 +1,8 @@
 //! The rights that an intercept or an exposed port needs.
 
 use http::StatusCode;
+use mesh_api::workload::ReverseQuery;
 use mesh_config::ServiceConfig;
-use mesh_config::api::workload::ReverseQuery;
 use mesh_proto::intercept::{InterceptRule, exposed_name};
 use mesh_proto::name::ServiceName;
 use mesh_proto::wire::{Protocol, SERVICES_MAX};

@@ -4,7 +4,7 @@ use axum::Extension;
 use axum::extract::{Path, State};
 use axum::response::{IntoResponse as _, Response};
 use http::{StatusCode, header};
-use mesh_config::api::workload::{PORT_UPGRADE, WorkloadName};
+use mesh_api::workload::{PORT_UPGRADE, WorkloadName};
 use mesh_io::net::Socket;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 

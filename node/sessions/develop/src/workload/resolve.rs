@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use axum::extract::{Path, Query, State};
 use http::StatusCode;
-use mesh_config::api::workload::names::{NameQuery, RecordKind, covers, is_localhost};
-use mesh_config::api::workload::{DNS_SETTINGS, HOST_ALIASES, Workload};
+use mesh_api::workload::names::{NameQuery, RecordKind, covers, is_localhost};
+use mesh_api::workload::{DNS_SETTINGS, HOST_ALIASES, Workload};
 use mesh_config::{AgentConfig, SessionsConfig};
 use mesh_io::dns::{self, Transport};
 use mesh_io::net::Network;

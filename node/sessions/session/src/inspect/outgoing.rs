@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use futures_util::FutureExt as _;
 use http::{HeaderMap, HeaderValue, Method, Version};
 use hyper::rt::Executor as _;
-use mesh_config::api::workload::WorkloadService;
+use mesh_api::workload::WorkloadService;
 use mesh_io::forward::ForwardError;
 use mesh_io::forward::resumable::RelayError;
 use mesh_io::net::{Socket, pipe};

@@ -4,8 +4,8 @@ use std::io::{self, ErrorKind};
 use std::sync::Arc;
 use std::time::Duration;
 
-use mesh_config::api::admin_api::ApiError;
-use mesh_config::api::workload::{
+use mesh_api::admin_api::ApiError;
+use mesh_api::workload::{
     EARLIER_CONNECTIONS_HEADER, SERVICE, TAP_HEADER, UPGRADE, WARNING_HEADER, read_head,
 };
 use mesh_io::net::{Socket, pipe};

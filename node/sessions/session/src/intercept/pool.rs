@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use mesh_config::api::workload::EVENTS_DURATION;
+use mesh_api::workload::EVENTS_DURATION;
 use mesh_io::net::BoxFuture;
 use mesh_io::tasks::{Tasks, sleep_until};
 use mesh_proto::backoff::Backoff;

@@ -1,7 +1,7 @@
 //! An intercept as the developer requests it, and as the session reports it.
 
 use anyhow::{Context as _, Result, bail};
-use mesh_config::api::workload::{Workload, WorkloadService};
+use mesh_api::workload::{Workload, WorkloadService};
 use mesh_proto::intercept::exposed_name;
 use mesh_proto::name::{NodeName, ServiceName};
 use serde::{Deserialize, Serialize};

@@ -5,7 +5,7 @@ mod aliases;
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
-use mesh_config::api::workload::WorkloadService;
+use mesh_api::workload::WorkloadService;
 use mesh_proto::target::{HostName, Target};
 
 use super::STAND_INS;
@@ -276,7 +276,7 @@ fn sidecar_targets(port: u16) -> Vec<Target> {
 
 #[cfg(test)]
 mod tests {
-    use mesh_config::api::workload::Workload;
+    use mesh_api::workload::Workload;
 
     use super::*;
     use crate::network::RouteOptions;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hyper::rt::Executor as _;
-use mesh_config::api::workload::{PORT_UPGRADE, WorkloadName};
+use mesh_api::workload::{PORT_UPGRADE, WorkloadName};
 use mesh_io::forward;
 use mesh_io::http::executor::TrackedExecutor;
 use mesh_io::net::{self, Network as _, Socket, SystemNetwork, pipe};

@@ -6,8 +6,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddrV4};
 use std::str::FromStr;
 
 use ipnet::IpNet;
-use mesh_config::api::workload::names::{covers, is_localhost};
-use mesh_config::api::workload::{Workload, WorkloadService};
+use mesh_api::workload::names::{covers, is_localhost};
+use mesh_api::workload::{Workload, WorkloadService};
 use mesh_proto::target::HostName;
 use serde::{Deserialize, Serialize};
 

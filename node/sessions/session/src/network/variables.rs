@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use mesh_config::api::workload::Workload;
+use mesh_api::workload::Workload;
 use mesh_proto::wire::clean_message;
 
 const LOCALHOST: [&str; 4] = ["localhost", "127.0.0.1", "[::1]", "::1"];

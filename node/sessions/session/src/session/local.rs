@@ -1,8 +1,8 @@
 //! Gives this machine the services, names and files of the workload.
 
 use anyhow::{Context as _, Result, bail};
-use mesh_config::api::kube::domain_of;
-use mesh_config::api::workload::Workload;
+use mesh_api::kube::domain_of;
+use mesh_api::workload::Workload;
 
 use super::Session;
 use crate::control::SessionState;

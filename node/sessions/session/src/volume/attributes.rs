@@ -3,7 +3,7 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use fuser::{FileAttr, FileType, INodeNo};
-use mesh_config::api::sftp::file_id;
+use mesh_sftp::file_id;
 use nix::libc;
 use nix::unistd::{Gid, Uid};
 use russh_sftp::protocol::FileAttributes;
@@ -88,7 +88,7 @@ impl Attributes {
 
 #[cfg(test)]
 mod tests {
-    use mesh_config::api::sftp::set_file_id;
+    use mesh_sftp::set_file_id;
 
     use super::*;
 

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use fuser::Errno;
 use fuser::asynchronous::Result;
-use mesh_config::api::sftp::{RawPacket, encode};
+use mesh_sftp::{RawPacket, encode};
 use parking_lot::Mutex;
 use russh_sftp::extensions::{FSYNC, FsyncExtension, STATVFS, Statvfs, StatvfsExtension};
 use russh_sftp::protocol::{
@@ -362,7 +362,7 @@ impl Drop for RemoteFile {
 
 #[cfg(test)]
 mod tests {
-    use mesh_config::api::sftp::set_file_id;
+    use mesh_sftp::set_file_id;
 
     use super::*;
 

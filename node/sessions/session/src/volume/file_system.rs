@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use fuser::asynchronous::Result;
 use fuser::{Errno, FileType, INodeNo, Notifier};
-use mesh_config::api::sftp::RENAME;
+use mesh_sftp::RENAME;
 use parking_lot::Mutex;
 use russh_sftp::extensions::{HARDLINK, HardlinkExtension};
 use russh_sftp::protocol::{self as sftp, FileAttributes, OpenFlags, Packet};

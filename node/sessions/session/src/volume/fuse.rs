@@ -17,7 +17,7 @@ use fuser::{
     KernelConfig, LockOwner, Mode, OpenAccMode, OpenFlags, Owner, RenameFlags, SecurityContext,
     SetAttr, TimeOrNow, WriteFlags,
 };
-use mesh_config::api::sftp::exact_text;
+use mesh_sftp::exact_text;
 use nix::libc;
 use nix::unistd::{Gid, Uid};
 use parking_lot::Mutex;

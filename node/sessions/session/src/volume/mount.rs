@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
-use mesh_config::api::sftp::UPGRADE;
 use mesh_quic::random::Random;
+use mesh_sftp::UPGRADE;
 use tokio::process::Child;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;

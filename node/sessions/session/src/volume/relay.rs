@@ -11,11 +11,11 @@ use std::pin::pin;
 use std::time::Duration;
 
 use bytes::BytesMut;
-use mesh_config::api::sftp::{HANDLES_MAX, RawPacket, SftpError, UPGRADE, relative, stays_inside};
 use mesh_io::net::Socket;
 use mesh_io::tasks::Tasks;
 use mesh_proto::backoff::Backoff;
 use mesh_proto::name::ServiceName;
+use mesh_sftp::{HANDLES_MAX, RawPacket, SftpError, UPGRADE, relative, stays_inside};
 use russh_sftp::protocol::Packet;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
@@ -306,7 +306,7 @@ fn is_safe_link(link: &str, response: &RawPacket) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use mesh_config::api::sftp::encode;
+    use mesh_sftp::encode;
     use russh_sftp::protocol::{File, Name, ReadLink};
 
     use super::*;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use certs::{Credentials, Renewed};
-use mesh_config::api::expiry::Lifetime;
+use mesh_api::expiry::Lifetime;
 use mesh_config::{CredentialFiles, RenewalSettings, ReplacedCertificates};
 use mesh_develop::kubernetes;
 use mesh_io::changes::Watcher;

@@ -16,8 +16,8 @@ use certs::{
 use data_encoding::BASE64;
 use http::Extensions;
 use http::StatusCode;
-use mesh_config::api::admin_api::{DenyRequest, Person, PersonQuery};
-use mesh_config::api::sso::{PERSON_PATH, web};
+use mesh_api::admin_api::{DenyRequest, Person, PersonQuery};
+use mesh_api::sso::{PERSON_PATH, web};
 use mesh_config::{Lifetimes, LifetimesFile, RenewalSettings};
 use mesh_develop::request_error::RequestError;
 use mesh_io::http::serve;

@@ -7,8 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use mesh_api::expiry::Lifetime;
 use mesh_config::AgentSpec;
-use mesh_config::api::expiry::Lifetime;
 use mesh_develop::DevelopContext;
 use mesh_develop::kubernetes::DiscoveredService;
 use mesh_io::tasks::Tasks;

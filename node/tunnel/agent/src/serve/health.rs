@@ -17,7 +17,7 @@ use anyhow::{Context as _, anyhow, ensure};
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use http::{Request, header};
 use http_body_util::Full;
-use mesh_config::api::admin_api::Problem;
+use mesh_api::admin_api::Problem;
 use mesh_config::{AgentSpec, HealthCheck, ServiceConfig};
 use mesh_develop::remedy::{Installer, Remedy};
 use mesh_io::http::fetch;

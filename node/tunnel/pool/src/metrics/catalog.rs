@@ -1,6 +1,6 @@
 //! The declarations of the metrics of an agent. Their names, help texts and labels are released.
 
-use mesh_link::observe::metrics::{Declaration, Label, Table, metrics};
+use mesh_metrics::{Declaration, Label, Table, metrics};
 use mesh_proto::pool::Ignored;
 use mesh_proto::refusal::Reason;
 use mesh_proto::transport_selection::PacketTransport;

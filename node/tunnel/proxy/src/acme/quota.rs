@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use certs::format_utc;
-use mesh_config::api::admin_api::{Problem, ProblemKind};
+use mesh_api::admin_api::{Problem, ProblemKind};
 
 use super::schedule::{Demand, NameState};
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use certs::format_utc;
-use mesh_config::api::admin_api::{AcmeOrder, AcmeOrderState};
+use mesh_api::admin_api::{AcmeOrder, AcmeOrderState};
 use mesh_io::changes::Changes;
 use parking_lot::Mutex;
 use tokio::sync::Notify;

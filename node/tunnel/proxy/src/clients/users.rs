@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use certs::{Terms, format_utc};
-use mesh_config::api::kube;
+use mesh_api::kube;
 use mesh_io::clock::WallClock;
 use mesh_io::tasks::Tasks;
 use mesh_link::connections::ConnectionMap;

@@ -19,8 +19,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use mesh_api::expiry::Lifetime;
 use mesh_config::ConfigDigest;
-use mesh_config::api::expiry::Lifetime;
 use mesh_link::connections::{ConnectionMap, TrackedConnection};
 use mesh_link::observe::metrics::{GaugeGuard, NodeMetrics};
 use mesh_link::quic::identity;

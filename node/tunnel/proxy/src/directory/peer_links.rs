@@ -20,7 +20,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use mesh_config::api::admin_api::PeerFailure;
+use mesh_api::admin_api::PeerFailure;
 use mesh_config::secret::Digest;
 use mesh_config::snapshot::SnapshotReport;
 use mesh_config::{AccessSummary, DenyList};

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mesh_config::api::expiry::Lifetime;
+use mesh_api::expiry::Lifetime;
 use mesh_io::clock::WallClock;
 use mesh_link::observe::metrics::{gauge_value, set_series};
 use mesh_proto::name::NodeName;

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use mesh_config::api::admin_api::{Problem, ProblemKind};
+use mesh_api::admin_api::{Problem, ProblemKind};
 use mesh_io::live::Live;
 use mesh_link::observe::problems::listed;
 use mesh_proto::distance::is_near;

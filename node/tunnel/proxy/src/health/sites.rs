@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use mesh_config::api::admin_api::SiteMistake;
+use mesh_api::admin_api::SiteMistake;
 use mesh_config::{AgentChoice, Site};
 use mesh_io::live::Live;
 use mesh_proto::name::{AgentName, NodeName};

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use mesh_config::api::kube;
+use mesh_api::kube;
 use mesh_config::{Backend, IngressAuth, IngressProtocol, Site};
 use mesh_io::net::Socket;
 use mesh_link::dial::EarlyBytes;

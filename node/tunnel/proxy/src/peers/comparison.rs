@@ -11,8 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use mesh_api::admin_api::{Problem, ProblemKind};
 use mesh_config::AccessSummary;
-use mesh_config::api::admin_api::{Problem, ProblemKind};
 use mesh_link::observe::problems::listed;
 use mesh_proto::name::NodeName;
 use mesh_proto::text::truncated;

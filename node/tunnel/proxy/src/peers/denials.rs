@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use mesh_config::api::admin_api::{DenyDelivery, Problem, ProblemKind};
+use mesh_api::admin_api::{DenyDelivery, Problem, ProblemKind};
 use mesh_link::observe::problems::listed;
 use mesh_proto::wire::denials::DenialStorage;
 use tokio::time::Instant;

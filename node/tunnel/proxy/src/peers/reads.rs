@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use mesh_config::api::admin_api::{Coverage, MissingProxy};
+use mesh_api::admin_api::{Coverage, MissingProxy};
 use mesh_io::net::BoxFuture;
 use mesh_link::quic::frames::FrameReader;
 use mesh_proto::refusal::Reason;

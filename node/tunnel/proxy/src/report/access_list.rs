@@ -9,7 +9,7 @@ mod notes;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
-use mesh_config::api::admin_api::{AccessNote, AccessPath, AccessRule, EntranceKind};
+use mesh_api::admin_api::{AccessNote, AccessPath, AccessRule, EntranceKind};
 use mesh_config::{AgentSelector, ProxySpec, SsoAuth, TokenTable};
 use mesh_proto::grant::{
     DialScope, Grant, OfferedAgents, OfferedTargets, Permission, Policy, PrincipalPattern,

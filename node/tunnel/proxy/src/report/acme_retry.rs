@@ -1,6 +1,6 @@
 //! The proxy's part of `mesh certs retry`.
 
-use mesh_config::api::admin_api::AcmeRetry;
+use mesh_api::admin_api::AcmeRetry;
 
 use super::ProxyReporter;
 use crate::context::lifecycle::Phase;

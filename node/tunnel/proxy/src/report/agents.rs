@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use mesh_config::api::admin_api::{
+use mesh_api::admin_api::{
     Agent, AgentEnd, AgentFields, AgentState, Agents, AgentsFields, AgentsQuery, Expiry,
     ServiceReport,
 };

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use certs::Kind;
-use mesh_config::api::admin_api::{DenyDelivery, DenyMatches, DenyScope, Person, PersonQuery};
-use mesh_config::api::sso::PERSON_PATH;
+use mesh_api::admin_api::{DenyDelivery, DenyMatches, DenyScope, Person, PersonQuery};
+use mesh_api::sso::PERSON_PATH;
 use mesh_config::{DenyEntry, InvalidDenyEntry};
 use mesh_link::denied::{self, AddEntryError, Denials};
 use mesh_link::quic::identity;

@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use mesh_config::api::admin_api::{DetailedExplanation, Explanation, StepState};
+use mesh_api::admin_api::{DetailedExplanation, Explanation, StepState};
 use mesh_config::{AgentSelector, Backend, Site, SiteScheme};
 use mesh_proto::actor::Actor;
 use mesh_proto::name::{AgentRef, ServiceName};

@@ -3,14 +3,13 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use mesh_api::admin_api::{AccessDecision, AccessRequest, StepState};
 use mesh_config::AliasRule;
-use mesh_config::api::admin_api::{AccessDecision, AccessRequest, StepState};
 use mesh_proto::actor::Actor;
-use mesh_proto::remedy::Remedy;
-
 use mesh_proto::grant::GrantReview;
 use mesh_proto::name::AgentRef;
 use mesh_proto::principal::Principal;
+use mesh_proto::remedy::Remedy;
 use mesh_proto::target::DialTarget;
 
 use super::ProxyReporter;

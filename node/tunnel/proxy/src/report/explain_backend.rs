@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use http::Uri;
-use mesh_config::api::admin_api::StepState;
+use mesh_api::admin_api::StepState;
 use mesh_config::{
     AgentChoice, Authorities, Backend, IngressAuth, IngressConfig, Preference, Site, SiteScheme,
     TargetIdentity,

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use mesh_config::api::admin_api::{AgentState, FleetAgent, FleetAgentFields};
+use mesh_api::admin_api::{AgentState, FleetAgent, FleetAgentFields};
 use mesh_proto::name::{AgentName, NodeName};
 use tokio::time::Instant;
 

@@ -1,6 +1,6 @@
 //! The reports of a proxy for an embedding application.
 
-use mesh_config::api::admin_api::{Agents, AgentsQuery, Peer, Route, Status};
+use mesh_api::admin_api::{Agents, AgentsQuery, Peer, Route, Status};
 use mesh_proto::name::AgentName;
 
 use super::{InvalidQuery, ProxyReporter, View};

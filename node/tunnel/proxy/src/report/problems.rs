@@ -3,9 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use mesh_config::api::admin_api::{Problem, ProblemKind};
-use mesh_config::api::expiry::Lifetime;
-use mesh_config::api::expiry::future_warning;
+use mesh_api::admin_api::{Problem, ProblemKind};
+use mesh_api::expiry::{Lifetime, future_warning};
 use mesh_link::observe::problems::{
     dropped_log_lines, expiring_certificates, listed, slow_readers,
 };

@@ -2,10 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use mesh_config::api::admin_api::{
-    CheckedServices, Problem, ServiceSummary, ServicesQuery, StepState,
-};
-use mesh_config::api::sso;
+use mesh_api::admin_api::{CheckedServices, Problem, ServiceSummary, ServicesQuery, StepState};
+use mesh_api::sso;
 use mesh_link::observe::problems::failing_checks;
 use mesh_proto::grant::{AgentPattern, DialScope};
 use mesh_proto::name::{AgentName, AgentRef};

@@ -1,6 +1,6 @@
 //! The proxy's part of `/api/v1/shared-config`.
 
-use mesh_config::api::admin_api::SharedConfig;
+use mesh_api::admin_api::SharedConfig;
 
 use super::ProxyReporter;
 

@@ -8,7 +8,7 @@ mod tls;
 
 use std::collections::HashMap;
 
-use mesh_config::api::admin_api::{SiteAccess, SiteState};
+use mesh_api::admin_api::{SiteAccess, SiteState};
 use serde::{Deserialize, Serialize};
 
 use self::list::Catalog;
@@ -134,7 +134,7 @@ fn report(sites: &[SiteHealth], describe: Describe<'_>) -> SitesReport {
 
 #[cfg(test)]
 mod tests {
-    use mesh_config::api::admin_api::AccessLevel;
+    use mesh_api::admin_api::AccessLevel;
 
     use super::*;
 

@@ -1,6 +1,6 @@
 //! Single sign-on: who can visit a site.
 
-use mesh_config::api::sso::PERSON_PREFIX;
+use mesh_api::sso::PERSON_PREFIX;
 use mesh_proto::actor::{Actor, UserAttributes};
 use mesh_proto::principal::Principal;
 

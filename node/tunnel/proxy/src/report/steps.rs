@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use mesh_config::api::admin_api::{Step, StepFacts, StepState};
+use mesh_api::admin_api::{Step, StepFacts, StepState};
 use mesh_proto::diagnosis::Diagnosis;
 use mesh_proto::remedy::Remedy;
 

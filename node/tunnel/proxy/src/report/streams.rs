@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use mesh_config::api::admin_api::{StreamOrder, StreamReport, Streams, StreamsQuery};
+use mesh_api::admin_api::{StreamOrder, StreamReport, Streams, StreamsQuery};
 use mesh_proto::grant::{AgentPattern, PrincipalPattern};
 use mesh_proto::wire::ResumeAnswer;
 

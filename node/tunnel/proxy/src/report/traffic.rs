@@ -1,6 +1,6 @@
 //! `/api/v1/traffic`, and the traffic on the page.
 
-use mesh_config::api::admin_api::{TrafficGroup, TrafficQuery, TrafficTable};
+use mesh_api::admin_api::{TrafficGroup, TrafficQuery, TrafficTable};
 use serde::Serialize;
 
 use super::ProxyReporter;

@@ -1,6 +1,6 @@
 //! `/api/v1/user-ingresses`: where `mesh kube login` sends kubectl.
 
-use mesh_config::api::admin_api::UserIngress;
+use mesh_api::admin_api::UserIngress;
 use mesh_config::{IngressAuth, IngressProtocol};
 
 use super::ProxyReporter;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use mesh_config::api::admin_api::RouteEntry;
+use mesh_api::admin_api::RouteEntry;
 use mesh_proto::actor::Actor;
 use mesh_proto::grant::{DialScope, Permission};
 use mesh_proto::name::{AgentName, AgentRef, NodeName};

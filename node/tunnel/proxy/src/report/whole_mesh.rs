@@ -14,7 +14,7 @@ mod traffic;
 use std::fmt;
 use std::time::Duration;
 
-use mesh_config::api::admin_api::{
+use mesh_api::admin_api::{
     AccessListQuery, AgentsQuery, Coverage, ExplainRequest, SitesQuery, StreamsQuery, TrafficQuery,
 };
 use mesh_io::net::BoxFuture;

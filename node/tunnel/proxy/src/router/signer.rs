@@ -10,8 +10,8 @@
 
 use bytes::Bytes;
 use http::StatusCode;
+use mesh_api::admin_api::ApiError;
 use mesh_config::DEFAULT_SIGNER;
-use mesh_config::api::admin_api::ApiError;
 use mesh_link::renewal;
 use mesh_proto::name::{AgentRef, NodeName};
 use mesh_proto::refusal::Reason;

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use mesh_api::admin_api::{Problem, ProblemKind};
 use mesh_config::ProxySpec;
-use mesh_config::api::admin_api::{Problem, ProblemKind};
 use mesh_io::disk::run_blocking;
 use mesh_io::live::Live;
 use mesh_link::quic::state_dir::StateDir;

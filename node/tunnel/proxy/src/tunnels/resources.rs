@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use mesh_config::api::admin_api::{Problem, ProblemKind, StoreReport, TunnelReport, Tunnels};
+use mesh_api::admin_api::{Problem, ProblemKind, StoreReport, TunnelReport, Tunnels};
 use mesh_io::changes::Changes;
 use mesh_io::clock::WallClock;
 use mesh_link::observe::metrics::MetricsError;

@@ -5,11 +5,13 @@ use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
-use certs::{EncodingError, FileKinds, decode_pem, decode_text, describe_pem_error};
+use certs::describe_pem_error;
 use etcd_client::{
     Certificate, Client, ConnectOptions, Error, GetOptions, GetResponse, Identity, KeyValue,
     TlsOptions,
 };
+use mesh_files::read::FileKinds;
+use mesh_files::text::{EncodingError, decode_pem, decode_text};
 use parking_lot::{Mutex, MutexGuard};
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
@@ -348,7 +350,11 @@ fn encoding_text(error: EncodingError) -> String {
 async fn read_file(path: &Path) -> Result<Vec<u8>, StoreError> {
     let file = path.to_owned();
     let read = mesh_io::disk::run_blocking(path, move || {
-        Ok(certs::read_file(&file, FILE_BYTES_MAX, FileKinds::Any)?)
+        Ok(mesh_files::read::read_file(
+            &file,
+            FILE_BYTES_MAX,
+            FileKinds::Any,
+        )?)
     });
     read.await
         .unwrap_or_else(Err)

@@ -1,8 +1,11 @@
 //! The settings of a node that a scenario can change before the node starts.
 
+use std::sync::Arc;
+
 use mesh_proto::allow::AllowList;
 use node::config::{AgentConfig, NodeConfig, ProxyConfig, Settings};
 use node::hooks::Hooks;
+use node::store::Store;
 
 use crate::Result;
 use crate::sim::state::NatId;
@@ -16,6 +19,8 @@ pub struct ProxyPlan {
     pub settings: Settings,
     /// The hooks.
     pub hooks: Hooks,
+    /// The store of tunnels, in place of a configured one.
+    pub store: Option<Arc<dyn Store>>,
 }
 
 /// The config of an agent before it starts.

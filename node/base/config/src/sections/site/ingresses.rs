@@ -2,10 +2,10 @@
 
 use std::net::SocketAddr;
 
+use mesh_api::workload::names::is_localhost;
 use mesh_proto::remedy::Remedy;
 
 use super::{IngressConfig, Site};
-use crate::api::workload::names::is_localhost;
 use crate::checker::Checker;
 use crate::key::full_key;
 use crate::values::is_loopback;

@@ -3,11 +3,11 @@
 use std::fmt;
 use std::str::FromStr;
 
+use mesh_api::workload::WorkloadName;
 use mesh_proto::labels;
 use mesh_proto::name::{NodeName, ServiceName};
 
 use super::{SessionsConfig, WorkloadConfig, WorkloadSection};
-use crate::api::workload::WorkloadName;
 use crate::checker::Checker;
 use crate::sections::agent::check_unique_names;
 use crate::setting::Setting;

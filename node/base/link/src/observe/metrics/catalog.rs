@@ -1,9 +1,8 @@
 //! The declarations of the metrics of both roles. Their names, help texts and labels are released.
 
-use mesh_config::api::admin_api::ProblemKind;
+use mesh_api::admin_api::ProblemKind;
+use mesh_metrics::{Declaration, Label, Table, metrics};
 use mesh_proto::transport_selection::PacketTransport;
-use mesh_quic::metric::{Declaration, Label, Table};
-use mesh_quic::metrics;
 use prometheus::{CounterVec, Histogram, IntCounter, IntCounterVec, IntGauge, IntGaugeVec};
 
 /// The rows of these metrics in the manual.
@@ -34,10 +33,7 @@ metrics! {
     .labels(&[Label::closed("kind", || ProblemKind::with_series().map(ProblemKind::as_str).collect())]);
 
     /// Log lines dropped because standard error was not read in time, or the log file could not be written.
-    LOG_LINES_DROPPED: IntCounter = Declaration::new(
-        "mesh_log_lines_dropped_total",
-        "Lines of the log that were dropped because standard error was not read.",
-    );
+    LOG_LINES_DROPPED: IntCounter = mesh_log::DROPPED_LINES;
 
     /// Always 1. The label is the [digest](../operate/running.md#find-nodes-with-another-config) of the config in force.
     CONFIG_INFO: IntGaugeVec = Declaration::new(

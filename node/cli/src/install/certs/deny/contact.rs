@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use certs::{Credentials, Kind, Request, Terms, Validity};
 use data_encoding::HEXLOWER;
 use futures_util::{StreamExt as _, stream};
-use mesh_config::api::admin_api::{DenyListQuery, DenyScope, ListedDenials};
+use mesh_api::admin_api::{DenyListQuery, DenyScope, ListedDenials};
 use mesh_config::join::JoinFile;
 use mesh_config::{DenyEntry, DenyList};
 use mesh_proto::name::Cluster;

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use data_encoding::BASE64;
 use http::Method;
+use mesh_api::admin_api::{DenyChanges, DenyDelivery, DenyMatches, DenyQuery, DenyScope};
 use mesh_config::DenyEntry;
-use mesh_config::api::admin_api::{DenyChanges, DenyDelivery, DenyMatches, DenyQuery, DenyScope};
 use mesh_link::denied::AddEntryError;
 use tokio::time::Instant;
 

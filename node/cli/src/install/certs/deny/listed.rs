@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use certs::Credentials;
 use data_encoding::BASE64;
-use mesh_config::api::admin_api::{ListedDenial, ListedDenials};
+use mesh_api::admin_api::{ListedDenial, ListedDenials};
 use mesh_config::{DenyEntry, DenyList, LINES_FILE_BYTES_MAX};
 use mesh_io::message::list_first;
 use mesh_link::denied::{Authorities, DenialRole, Denials, id_of, signed_id_of};

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use certs::Kind;
+use mesh_api::admin_api::DenyMatches;
 use mesh_config::DenyEntry;
-use mesh_config::api::admin_api::DenyMatches;
 
 use crate::terminal::program::PROGRAM;
 

@@ -1,8 +1,8 @@
 //! Chooses whether a site connects to its target with TLS.
 
 use clap::{Args, ValueEnum};
+use mesh_api::admin_api::{Services, ServicesQuery};
 use mesh_config::KeyPin;
-use mesh_config::api::admin_api::{Services, ServicesQuery};
 
 use crate::client::admin::with_query;
 use crate::install::setup::node::{Proxy, values_in};

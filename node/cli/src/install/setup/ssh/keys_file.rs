@@ -3,8 +3,8 @@
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-use certs::FileKinds;
-use certs::atomic::{self, Durability, FileAccess};
+use mesh_files::atomic::{self, Durability, FileAccess};
+use mesh_files::read::FileKinds;
 use mesh_os::account::{Account, is_controlled_by_root};
 use mesh_os::fs;
 
@@ -84,7 +84,9 @@ fn is_in_shared_home(account: &Account, path: &Path) -> bool {
 }
 
 fn content(path: &Path) -> io::Result<Vec<u8>> {
-    match certs::read_file(path, FILE_BYTES_MAX, FileKinds::Regular).map_err(io::Error::from) {
+    match mesh_files::read::read_file(path, FILE_BYTES_MAX, FileKinds::Regular)
+        .map_err(io::Error::from)
+    {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
         read => read,
     }

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::str::FromStr;
 
 use certs::ssh::SshPublicKey;
-use mesh_config::api::sso::can_match_logins;
+use mesh_api::sso::can_match_logins;
 use mesh_proto::name::{NodeName, UserGroup};
 
 /// The comment of the line. It does not depend on the CA, so that a new CA replaces a stolen one.

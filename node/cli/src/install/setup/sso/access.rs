@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use mesh_api::sso::{PERSON_PREFIX, can_match_logins};
 use mesh_config::ProxySpec;
-use mesh_config::api::sso::{PERSON_PREFIX, can_match_logins};
 use mesh_link::observe::problems::listed;
 use mesh_proto::actor::UserAttributes;
 use mesh_proto::grant::{Grant, Permission};

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use mesh_agent::CheckedProvider;
-use mesh_config::api::sso::RENAMES_PEOPLE;
+use mesh_api::sso::RENAMES_PEOPLE;
 use mesh_config::{Resolved, SsoKeys};
 use mesh_io::clock::WallClock;
 use mesh_io::net::SystemNetwork;

@@ -1,6 +1,6 @@
 //! The proxy's part: the site that leads to the signer.
 
-use mesh_config::api::sso::{PATH, SERVICE};
+use mesh_api::sso::{PATH, SERVICE};
 use mesh_config::{DEFAULT_SIGNER, LoginUrl, Warning};
 use mesh_proto::name::NodeName;
 

@@ -4,8 +4,8 @@ use std::num::NonZeroU16;
 use std::path::PathBuf;
 
 use clap::Args;
+use mesh_api::sso::web::CALLBACK_PATH;
 use mesh_config::LoginUrl;
-use mesh_config::api::sso::web::CALLBACK_PATH;
 
 use crate::install::certs::serve::SSO_FILE;
 use crate::install::setup::host::Host;

@@ -1,6 +1,6 @@
 //! `mesh setup user group:NAME`: the grant of a group. Its members get their certificates in other ways.
 
-use mesh_config::api::sso::PERSON_PREFIX;
+use mesh_api::sso::PERSON_PREFIX;
 use mesh_proto::actor::UserAttributes;
 use mesh_proto::name::UserGroup;
 use mesh_proto::principal::Principal;

@@ -2,7 +2,7 @@
 //! confines these rights.
 
 use clap::{Args, ValueEnum};
-use mesh_config::api::tap::{ContainerKind, DATA_VOLUME_TYPES, FILES, TAP, WRITABLE_FILES};
+use mesh_api::tap::{ContainerKind, DATA_VOLUME_TYPES, FILES, TAP, WRITABLE_FILES};
 use mesh_proto::name::NodeName;
 use serde::Serialize;
 use serde_json::{Value, json};

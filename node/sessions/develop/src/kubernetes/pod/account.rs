@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use bytes::Bytes;
-use mesh_config::api::kube::SERVICE_ACCOUNT;
-use mesh_config::api::workload::{FileVersion, POD_FILES_MAX};
+use mesh_api::kube::SERVICE_ACCOUNT;
+use mesh_api::workload::{FileVersion, POD_FILES_MAX};
 
 use super::sources::TOKEN_WITHHELD;
 use super::{PodContents, PodFile, PodView};

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::slice;
 
 use bytes::Bytes;
-use mesh_config::api::workload::{FileVersion, POD_FILES_MAX, is_file_path};
+use mesh_api::workload::{FileVersion, POD_FILES_MAX, is_file_path};
 
 use super::objects::{Volume, VolumeMount};
 use super::sources::{Source, Sources, TOKEN_WITHHELD};

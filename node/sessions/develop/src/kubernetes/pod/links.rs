@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use mesh_config::api::workload::WorkloadService;
+use mesh_api::workload::WorkloadService;
 use mesh_proto::target::IpProtocol;
 
 use super::variables::{Variable, Variables};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use mesh_config::api::workload::{VALUE_BYTES_MAX, VARIABLES_BYTES_MAX};
+use mesh_api::workload::{VALUE_BYTES_MAX, VARIABLES_BYTES_MAX};
 
 use super::objects::{DataReference, EnvVarSource};
 use super::sources::{Source, Sources};

@@ -5,8 +5,8 @@ mod mount_points;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use mesh_config::api::tap::{DATA_VOLUME_TYPES, FILES};
-use mesh_config::api::workload::is_file_path;
+use mesh_api::tap::{DATA_VOLUME_TYPES, FILES};
+use mesh_api::workload::is_file_path;
 use mesh_proto::name::ServiceName;
 use serde_json::{Value, json};
 

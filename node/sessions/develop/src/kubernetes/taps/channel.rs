@@ -10,7 +10,7 @@ use futures_util::TryStreamExt as _;
 use h2::RecvStream;
 use h2::server::SendResponse;
 use http::{HeaderValue, Request, Response, StatusCode};
-use mesh_config::api::tap::TAP;
+use mesh_api::tap::TAP;
 use mesh_io::http::http2::server_builder;
 use mesh_io::net::{Socket, pipe};
 use mesh_io::tasks::{Tasks, or_pending};

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::sync::Arc;
 
-use mesh_config::api::workload::ReverseQuery;
+use mesh_api::workload::ReverseQuery;
 use mesh_io::tasks::Tasks;
 use mesh_proto::name::ServiceName;
 use parking_lot::Mutex;

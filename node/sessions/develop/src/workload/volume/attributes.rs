@@ -8,7 +8,7 @@ use std::path::Path;
 use std::time::UNIX_EPOCH;
 
 use cap_std::fs::{Dir, DirBuilder, DirBuilderExt as _, Metadata, MetadataExt as _};
-use mesh_config::api::sftp::{SftpError, set_file_id};
+use mesh_sftp::{SftpError, set_file_id};
 use nix::sys::stat::{UtimensatFlags, utimensat};
 use nix::sys::time::TimeSpec;
 use russh_sftp::protocol::{FileAttributes, OpenFlags};

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use mesh_config::api::sftp::{RENAME, relative};
+use mesh_sftp::{RENAME, relative};
 use russh_sftp::extensions::{HARDLINK, HardlinkExtension};
 use russh_sftp::protocol::{OpenFlags, Packet};
 

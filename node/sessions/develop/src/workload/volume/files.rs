@@ -11,7 +11,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cap_std::fs::{Dir, Metadata, MetadataExt as _, OpenOptions, OpenOptionsExt as _};
 use mesh_config::VolumeConfig;
-use mesh_config::api::sftp::{
+use mesh_sftp::{
     HANDLES_MAX, RENAME, RawPacket, SftpError, encode, exact_text, relative, stays_inside,
 };
 use nix::fcntl::OFlag;

@@ -4,7 +4,7 @@ use std::io::ErrorKind;
 use std::path::Path;
 
 use cap_std::fs::{Dir, Metadata};
-use mesh_config::api::sftp::{SftpError, exact_text};
+use mesh_sftp::{SftpError, exact_text};
 use russh_sftp::protocol::{File as Entry, FileAttributes};
 
 use super::attributes::describe;

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::bail;
 use cap_std::fs::{Dir, MetadataExt as _};
-use mesh_config::api::sftp::SftpError;
+use mesh_sftp::SftpError;
 
 use super::effect::Effect;
 use crate::kubernetes::MountPoints;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use mesh_config::api::workload::VOLUMES_MAX;
+use mesh_api::workload::VOLUMES_MAX;
 use mesh_config::{PodVolumeAccess, SessionsConfig, WorkloadConfig};
 
 use crate::kubernetes::{PodContents, PodVolume};

@@ -6,7 +6,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use cap_std::fs::{Dir, Metadata, MetadataExt as _};
-use mesh_config::api::sftp::SftpError;
+use mesh_sftp::SftpError;
 use nix::fcntl::AtFlags;
 use nix::unistd::fchownat;
 

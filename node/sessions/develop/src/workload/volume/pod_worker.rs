@@ -9,9 +9,9 @@ use std::time::Duration;
 use bytes::BytesMut;
 use futures_util::future::{Either, select, try_join};
 use http::StatusCode;
-use mesh_config::api::sftp::{HANDLES_MAX, HEARTBEAT, RawPacket};
 use mesh_io::net::Socket;
 use mesh_io::tasks::Tasks;
+use mesh_sftp::{HANDLES_MAX, HEARTBEAT, RawPacket};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
@@ -262,8 +262,8 @@ async fn exchange(
 #[cfg(test)]
 mod tests {
     use futures_util::FutureExt as _;
-    use mesh_config::api::sftp::{SftpError, encode};
     use mesh_io::net::pipe;
+    use mesh_sftp::{SftpError, encode};
     use russh_sftp::protocol::{Close, Handle, Packet};
 
     use super::*;

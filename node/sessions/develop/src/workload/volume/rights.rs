@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use http::StatusCode;
-use mesh_config::api::workload::WorkloadName;
+use mesh_api::workload::WorkloadName;
 use mesh_config::{KindName, PodVolumeAccess, VolumeConfig};
 use mesh_proto::actor::Actor;
 use mesh_proto::name::{NodeName, ServiceName};

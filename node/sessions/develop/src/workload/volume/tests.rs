@@ -3,7 +3,7 @@
 use std::fs;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, symlink};
 
-use mesh_config::api::sftp::{HANDLES_MAX, RENAME, RawPacket, SftpError, encode};
+use mesh_sftp::{HANDLES_MAX, RENAME, RawPacket, SftpError, encode};
 use russh_sftp::extensions::{HARDLINK, HardlinkExtension};
 use russh_sftp::protocol::{self as sftp, FileAttributes, OpenFlags, Packet, SftpHandle};
 

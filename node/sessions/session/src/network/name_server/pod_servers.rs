@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use bytes::Bytes;
-use mesh_config::api::workload::names::{NameQuery, RecordKind};
+use mesh_api::workload::names::{NameQuery, RecordKind};
 use mesh_io::dns;
 use mesh_proto::target::Target;
 use mesh_user::{DialError, Request};

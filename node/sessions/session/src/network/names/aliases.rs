@@ -2,8 +2,8 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use mesh_config::api::workload::Workload;
-use mesh_config::api::workload::names::is_localhost;
+use mesh_api::workload::Workload;
+use mesh_api::workload::names::is_localhost;
 use mesh_proto::target::{HostName, Target};
 
 use super::{NameSource, Names};

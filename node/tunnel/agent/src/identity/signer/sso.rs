@@ -1,7 +1,7 @@
 //! `service:sso`: the signer issues certificates to people and jobs that an OpenID Connect provider vouches for.
 //!
 //! Anyone on the internet can reach this service through its site. It therefore has routes and limits of its own, and
-//! keeps no state of a login. [`mesh_config::api::sso`] describes the exchange.
+//! keeps no state of a login. [`mesh_api::sso`] describes the exchange.
 //!
 //! | file | contents |
 //! |---|---|
@@ -43,8 +43,8 @@ use hyper::server::conn::http1;
 use hyper::service::{Service as _, service_fn};
 use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
+use mesh_api::sso::{self, ClusterDocument};
 use mesh_config::SsoKeys;
-use mesh_config::api::sso::{self, ClusterDocument};
 use mesh_develop::request_error::RequestError;
 use mesh_io::clock::WallClock;
 use mesh_io::net::websocket::{self, Role};

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use certs::format_utc;
-use mesh_config::api::admin_api::{Problem, ProblemKind};
-use mesh_config::api::expiry::Lifetime;
+use mesh_api::admin_api::{Problem, ProblemKind};
+use mesh_api::expiry::Lifetime;
 
 use super::OrderManager;
 use crate::acme::schedule::Demand;

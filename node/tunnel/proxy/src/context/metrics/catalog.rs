@@ -1,7 +1,7 @@
 //! The declarations of the metrics of a proxy. Their names, help texts and labels are released.
 
 use mesh_io::http::http2::malformed::Malformed;
-use mesh_link::observe::metrics::{Declaration, Label, Table, metrics};
+use mesh_metrics::{Declaration, Label, Table, metrics};
 use mesh_proto::refusal::Reason;
 use prometheus::{
     CounterVec, Gauge, Histogram, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec,

@@ -9,8 +9,8 @@ mod counts;
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use mesh_api::admin_api::{TrafficGroup, TrafficTable};
 use mesh_config::ListenRange;
-use mesh_config::api::admin_api::{TrafficGroup, TrafficTable};
 use mesh_link::observe::metrics::{MetricsError, StreamTotals};
 use mesh_proto::name::AgentRef;
 use mesh_proto::principal::Principal;

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use mesh_config::api::admin_api::{Problem, ProblemKind};
+use mesh_api::admin_api::{Problem, ProblemKind};
 use mesh_proto::grant::Policy;
 
 const WHAT: &str = "the last grant of \"dial\" for an ingress was removed, or proxy.dial_needs_grant was, \

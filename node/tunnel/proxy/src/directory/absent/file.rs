@@ -9,7 +9,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use certs::{Enrolment, FileKinds};
+use certs::Enrolment;
+use mesh_files::read::FileKinds;
 use mesh_io::disk::write_in_time;
 use mesh_link::quic::state_dir;
 use mesh_link::state_file::StateFileWriter;
@@ -173,7 +174,7 @@ impl AgentsFile {
 }
 
 pub(super) fn read(path: &Path) -> io::Result<Content> {
-    let bytes = certs::read_file(path, FILE_BYTES_MAX, FileKinds::Regular)?;
+    let bytes = mesh_files::read::read_file(path, FILE_BYTES_MAX, FileKinds::Regular)?;
     Ok(serde_json::from_slice(&bytes)?)
 }
 

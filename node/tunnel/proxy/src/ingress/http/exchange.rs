@@ -10,7 +10,7 @@ use http::header::{CACHE_CONTROL, CONTENT_LENGTH, CONTENT_TYPE, EXPECT, HeaderNa
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri, Version};
 use http_body::Body as _;
 use hyper::upgrade::OnUpgrade;
-use mesh_config::api::kube;
+use mesh_api::kube;
 use mesh_io::http::body::ReceivedBody;
 use mesh_io::http::connection::ConnectionState;
 use mesh_io::http::hop_by_hop;

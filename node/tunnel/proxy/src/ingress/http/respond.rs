@@ -7,8 +7,8 @@ use http::header::{
     WWW_AUTHENTICATE,
 };
 use http::{Response, StatusCode};
+use mesh_api::kube;
 use mesh_config::RefusedAddress;
-use mesh_config::api::kube;
 use mesh_io::escape;
 use mesh_io::http::{refusal, web};
 use mesh_proto::diagnosis::Diagnosis;

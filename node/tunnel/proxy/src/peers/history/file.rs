@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-use certs::FileKinds;
+use mesh_files::read::FileKinds;
 use mesh_proto::name::NodeName;
 use mesh_proto::wire::MEMBERS_MAX;
 use serde::{Deserialize, Serialize};
@@ -47,10 +47,11 @@ impl ProxyHistory {
 
     /// Reads the file in `state_dir`. A missing file is an empty history. Blocks on the disk.
     pub fn read(state_dir: &Path) -> io::Result<Self> {
-        let read = certs::read_file(&Self::path(state_dir), FILE_BYTES_MAX, FileKinds::Regular);
+        let read =
+            mesh_files::read::read_file(&Self::path(state_dir), FILE_BYTES_MAX, FileKinds::Regular);
         match read.map_err(io::Error::from) {
             Ok(bytes) => {
-                let text = certs::decode_text(&bytes).map_err(io::Error::other)?;
+                let text = mesh_files::text::decode_text(&bytes).map_err(io::Error::other)?;
                 Ok(serde_json::from_str(&text)?)
             }
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(Self::default()),

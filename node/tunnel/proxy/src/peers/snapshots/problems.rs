@@ -9,7 +9,7 @@
 //!
 //! [`crate::peers::snapshots`] has the state. The files in `report/` call the methods here.
 
-use mesh_config::api::admin_api::{Problem, ProblemKind, SharedConfig};
+use mesh_api::admin_api::{Problem, ProblemKind, SharedConfig};
 use mesh_config::snapshot::SavedSnapshot;
 use mesh_link::observe::problems::listed;
 use mesh_proto::name::NodeName;

@@ -15,7 +15,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use mesh_config::api::admin_api::{Follower, FollowerState};
+use mesh_api::admin_api::{Follower, FollowerState};
 use mesh_config::snapshot::{SavedSnapshot, SharedFiles};
 use mesh_proto::name::NodeName;
 use mesh_proto::wire::MEMBERS_MAX;

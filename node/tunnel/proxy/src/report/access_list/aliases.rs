@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
-use mesh_config::api::admin_api::AccessNote;
+use mesh_api::admin_api::AccessNote;
 use mesh_proto::grant::{AgentPattern, DialScope, glob_intersection};
 use mesh_proto::name::NodeName;
 use tokio::task::yield_now;

@@ -1,6 +1,6 @@
 //! Turns each entrance of a proxy into rows.
 
-use mesh_config::api::admin_api::EntranceKind;
+use mesh_api::admin_api::EntranceKind;
 use mesh_config::{Credential, Entrance, IngressProtocol, Site, Via};
 use mesh_proto::grant::{OfferedTargets, PrincipalPattern};
 use mesh_proto::principal::Principal;

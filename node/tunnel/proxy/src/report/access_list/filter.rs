@@ -1,7 +1,7 @@
 //! Which rows a query selects.
 
-use mesh_config::api::admin_api::AccessListQuery;
-use mesh_config::api::sso::{JOB_PREFIX, PERSON_PREFIX};
+use mesh_api::admin_api::AccessListQuery;
+use mesh_api::sso::{JOB_PREFIX, PERSON_PREFIX};
 use mesh_proto::actor::{Actor, GROUP_PREFIX, UserAttributes};
 use mesh_proto::grant::{PrincipalPattern, glob_intersection};
 use mesh_proto::name::AgentRef;

@@ -1,6 +1,6 @@
 //! What the rows do not show. Equal notes of several proxies become one.
 
-use mesh_config::api::admin_api::{AccessNote, EntranceKind};
+use mesh_api::admin_api::{AccessNote, EntranceKind};
 use mesh_config::{Site, SsoEntry};
 use mesh_io::message::list_first;
 use mesh_proto::actor::GROUP_PREFIX;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use mesh_config::api::admin_api::StepState;
+use mesh_api::admin_api::StepState;
 use mesh_proto::name::{AgentName, NodeName};
 use mesh_proto::refusal::Reason;
 use mesh_proto::target::IpProtocol;

@@ -1,7 +1,7 @@
 //! The step `login`, at a site with `auth.sso`.
 
-use mesh_config::api::admin_api::StepState;
-use mesh_config::api::sso::{PATH, PERSON_PREFIX};
+use mesh_api::admin_api::StepState;
+use mesh_api::sso::{PATH, PERSON_PREFIX};
 use mesh_config::{SsoAuth, SsoEntry};
 use mesh_link::observe::problems::listed;
 use mesh_proto::actor::Actor;

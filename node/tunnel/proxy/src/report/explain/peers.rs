@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use mesh_config::AgentSelector;
-use mesh_config::api::admin_api::{
+use mesh_api::admin_api::{
     AccessRequest, Coverage, ExplainRequest, MeshAccessDecision, MeshExplanation, PeerStep,
     SiteEntry, SiteState, SitesQuery, Step, StepState,
 };
+use mesh_config::AgentSelector;
 use mesh_proto::actor::Actor;
 use mesh_proto::grant::Permission;
 use mesh_proto::target::{IpProtocol, Target};

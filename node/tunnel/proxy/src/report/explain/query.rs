@@ -1,7 +1,7 @@
 //! Parses the request of `mesh explain`.
 
+use mesh_api::admin_api::ExplainRequest;
 use mesh_config::AgentSelector;
-use mesh_config::api::admin_api::ExplainRequest;
 use mesh_proto::actor::Actor;
 use mesh_proto::grant::InvalidPattern;
 use mesh_proto::name::{InvalidName, ServiceName};

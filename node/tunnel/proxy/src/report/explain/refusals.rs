@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use certs::{Identity, format_utc};
+use mesh_api::admin_api::StepState;
 use mesh_config::DenyEntry;
-use mesh_config::api::admin_api::StepState;
 use mesh_link::denied;
 use mesh_proto::principal::Principal;
 

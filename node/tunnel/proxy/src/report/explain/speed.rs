@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use mesh_config::api::admin_api::StepState;
+use mesh_api::admin_api::StepState;
 use mesh_config::{Site, SiteScheme};
 use mesh_proto::wire::measured::{LinkQuality, OnwardPath};
 

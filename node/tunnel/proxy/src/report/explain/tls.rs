@@ -1,7 +1,7 @@
 //! The step `tls`: the handshake with the `https` target of a site.
 
+use mesh_api::admin_api::StepState;
 use mesh_config::KeyPin;
-use mesh_config::api::admin_api::StepState;
 use mesh_proto::refusal::Reason;
 use tokio::time::{Instant, timeout_at};
 use tokio_rustls::TlsConnector;

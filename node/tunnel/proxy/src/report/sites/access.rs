@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use mesh_config::api::admin_api::{AccessLevel, Protection, SiteAccess};
+use mesh_api::admin_api::{AccessLevel, Protection, SiteAccess};
 use mesh_config::{Closed, Credential, Entrance, Offer, Site, SsoEntry, Via};
 use mesh_io::message::list_first;
 use mesh_proto::actor::Actor;

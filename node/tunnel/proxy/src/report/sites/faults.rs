@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use mesh_config::api::admin_api::{MeshProblem, Problem, ProblemKind, SiteMistake};
+use mesh_api::admin_api::{MeshProblem, Problem, ProblemKind, SiteMistake};
 use mesh_link::observe::problems::listed;
 use serde::{Deserialize, Serialize};
 

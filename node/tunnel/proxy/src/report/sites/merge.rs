@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use mesh_config::api::admin_api::SiteState;
+use mesh_api::admin_api::SiteState;
 
 use super::{SITES_MAX, SiteReport, SitesReport};
 use crate::report::whole_mesh::add_name;

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::net::IpAddr;
 
-use mesh_config::api::admin_api::{Expiry, SiteTls, SiteTlsState};
+use mesh_api::admin_api::{Expiry, SiteTls, SiteTlsState};
 use mesh_config::{IngressConfig, Site, SiteScheme};
 
 use super::list::{Catalog, NamedIngress};

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
-use mesh_config::api::admin_api::{
+use mesh_api::admin_api::{
     AccessList, AccessListQuery, AccessNote, AccessPath, AccessRow, AccessRule, Coverage,
     MissingProxy, ProblemKind,
 };

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use mesh_config::api::admin_api::{MeshProblem, Problem, ProblemKind};
-use mesh_config::api::agent_problems::{description, remedy};
+use mesh_api::admin_api::{MeshProblem, Problem, ProblemKind};
+use mesh_api::agent_problems::{description, remedy};
 use mesh_link::observe::problems::listed;
 use mesh_proto::name::NodeName;
 use mesh_proto::wire::problems::{AgentProblem, AgentProblems};

@@ -2,9 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use mesh_config::api::admin_api::{
-    Agent, AgentState, Agents, AgentsFields, AgentsQuery, MeshAgents,
-};
+use mesh_api::admin_api::{Agent, AgentState, Agents, AgentsFields, AgentsQuery, MeshAgents};
 use mesh_proto::grant::{AgentPattern, DialScope};
 use mesh_proto::name::{AgentName, NodeName};
 

@@ -11,7 +11,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use mesh_config::api::admin_api::MissingProxy;
+use mesh_api::admin_api::MissingProxy;
 use mesh_proto::grant::DialScope;
 use mesh_proto::name::NodeName;
 use serde::Serialize;

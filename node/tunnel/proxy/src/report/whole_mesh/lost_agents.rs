@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use mesh_config::api::admin_api::{MeshProblem, Problem, ProblemKind};
+use mesh_api::admin_api::{MeshProblem, Problem, ProblemKind};
 use mesh_link::observe::problems::listed;
 
 use crate::context::lifecycle::Phase;

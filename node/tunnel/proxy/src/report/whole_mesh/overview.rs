@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use mesh_config::api::admin_api::{
+use mesh_api::admin_api::{
     Coverage, MeshProblem, ProxySummary, RefusedDials, TrafficGroup, TrafficQuery, TrafficTable,
 };
 use serde::{Deserialize, Serialize};

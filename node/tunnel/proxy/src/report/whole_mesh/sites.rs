@@ -2,9 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use mesh_config::api::admin_api::{
-    MeshSite, MeshSites, SiteEntry, SiteList, SiteState, SitesQuery,
-};
+use mesh_api::admin_api::{MeshSite, MeshSites, SiteEntry, SiteList, SiteState, SitesQuery};
 
 use super::{Query, Reader, add_name};
 use crate::report::ProxyReporter;

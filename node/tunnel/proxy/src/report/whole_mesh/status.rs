@@ -2,9 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use mesh_config::api::admin_api::{
-    MeshProblem, MeshStatus, Problem, ProblemKind, ProxySummary, Status,
-};
+use mesh_api::admin_api::{MeshProblem, MeshStatus, Problem, ProblemKind, ProxySummary, Status};
 use serde::{Deserialize, Serialize};
 
 use super::agent_problems::{self, AgentsByProblem};

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use mesh_config::api::admin_api::{
+use mesh_api::admin_api::{
     MeshStreams, MeshTraffic, StreamOrder, Streams, StreamsQuery, TrafficQuery, TrafficRow,
     TrafficTable,
 };

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use mesh_config::api::admin_api::RefusedDials;
+use mesh_api::admin_api::RefusedDials;
 use mesh_proto::diagnosis::Diagnosis;
 use mesh_proto::name::AgentRef;
 use mesh_proto::principal::Principal;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::Shared;
-use mesh_config::jws::Token;
+use mesh_api::jws::Token;
 use mesh_config::{Authorities, HttpProxy};
 use mesh_io::disk;
 use mesh_io::net::BoxFuture;

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use mesh_config::api::sso;
-use mesh_config::jws::Claims;
+use mesh_api::jws::Claims;
+use mesh_api::sso;
 use mesh_proto::backoff::Backoff;
 use parking_lot::Mutex;
 use tokio::sync::Notify;

@@ -9,11 +9,11 @@ use axum::{Json, Router};
 use certs::{AuthorityError, format_utc};
 use data_encoding::BASE64URL_NOPAD;
 use http::StatusCode;
-use mesh_config::api::sso::{
+use mesh_api::jws::{Claims, text_of};
+use mesh_api::sso::{
     self, BrowserStart, DeviceStart, FinishRequest, Finished, Proof, Redirect, StartRequest,
     TestRequest, TestVerdict,
 };
-use mesh_config::jws::{Claims, text_of};
 use mesh_proto::name::UserGroup;
 use serde::de::DeserializeOwned;
 

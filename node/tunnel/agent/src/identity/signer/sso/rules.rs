@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use aws_lc_rs::digest::{SHA256, digest};
 use data_encoding::BASE32_NOPAD;
-use mesh_config::api::sso::{PERSON_PREFIX, TestVerdict, Tested};
-use mesh_config::jws::{Claims, text_of};
+use mesh_api::jws::{Claims, text_of};
+use mesh_api::sso::{PERSON_PREFIX, TestVerdict, Tested};
 use mesh_config::{RequiredClaims, SsoKeys, truncated};
 use mesh_io::message::shortened;
 use mesh_proto::name::{Cluster, LABEL_BYTES_MAX, NodeName, USER_GROUPS_MAX, UserGroup};

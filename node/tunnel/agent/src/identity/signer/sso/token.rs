@@ -1,7 +1,7 @@
 //! The checks of a token's standard claims (OpenID Connect Core, section 3.1.3.7).
 
 use certs::format_utc;
-use mesh_config::jws::{Claims, text_of};
+use mesh_api::jws::{Claims, text_of};
 use mesh_config::truncated;
 use serde_json::Value;
 

@@ -9,10 +9,8 @@ use axum::response::{IntoResponse as _, Response};
 use certs::format_utc;
 use certs::ticket::Ticket;
 use http::StatusCode;
-use mesh_config::api::sso::switch_prompt;
-use mesh_config::api::sso::web::{
-    CALLBACK_PATH, IssuedTicket, TicketRequest, WebStart, WebStartRequest,
-};
+use mesh_api::sso::switch_prompt;
+use mesh_api::sso::web::{CALLBACK_PATH, IssuedTicket, TicketRequest, WebStart, WebStartRequest};
 use mesh_develop::request_error::RequestError;
 use mesh_io::message::shortened;
 use mesh_link::renewal;

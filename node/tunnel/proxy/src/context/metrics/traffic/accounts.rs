@@ -4,7 +4,7 @@ use std::borrow::Borrow;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use mesh_config::api::admin_api::{TrafficRow, TrafficTable};
+use mesh_api::admin_api::{TrafficRow, TrafficTable};
 use prometheus::{IntCounter, IntCounterVec};
 
 use super::StreamSelection;

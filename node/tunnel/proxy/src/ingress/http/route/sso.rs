@@ -1,7 +1,7 @@
 //! Authenticates a request at a site with `auth.sso`, by its ticket or by a token.
 
 use http::{HeaderValue, Request};
-use mesh_config::api::sso::PATH;
+use mesh_api::sso::PATH;
 use mesh_config::{Site, SsoAuth};
 use mesh_io::http::body::ReceivedBody;
 use mesh_proto::actor::Actor;

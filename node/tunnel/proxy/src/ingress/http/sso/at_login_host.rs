@@ -8,8 +8,8 @@ use aws_lc_rs::constant_time::verify_slices_are_equal;
 use aws_lc_rs::hmac;
 use data_encoding::BASE64URL_NOPAD;
 use http::{Request, StatusCode};
-use mesh_config::api::sso::is_temporary_error;
-use mesh_config::api::sso::web::{
+use mesh_api::sso::is_temporary_error;
+use mesh_api::sso::web::{
     self, CALLBACK_PATH, IssuedTicket, TicketRequest, WebStart, WebStartRequest, digest_of,
 };
 use mesh_config::{Backend, LoginUrl, Site, SsoAuth};

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use data_encoding::BASE64URL_NOPAD;
 use http::{HeaderMap, Method, Request};
-use mesh_config::api::sso::web::digest_of;
+use mesh_api::sso::web::digest_of;
 use mesh_config::{LoginUrl, SsoAuth};
 use mesh_io::http::body::ReceivedBody;
 use mesh_io::http::{request_target, web};

@@ -3,7 +3,7 @@
 use data_encoding::BASE64URL_NOPAD;
 use http::header::SET_COOKIE;
 use http::{HeaderMap, HeaderValue, Method, Request};
-use mesh_config::api::sso::web::digest_of;
+use mesh_api::sso::web::digest_of;
 use mesh_io::http::web;
 
 use crate::ingress::IngressContext;

@@ -2,8 +2,8 @@
 
 use data_encoding::BASE64URL_NOPAD;
 use http::Request;
+use mesh_api::sso::PATH;
 use mesh_config::LoginUrl;
-use mesh_config::api::sso::PATH;
 use mesh_proto::target::HostName;
 use serde::{Deserialize, Serialize};
 

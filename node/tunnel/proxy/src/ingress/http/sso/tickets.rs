@@ -7,7 +7,7 @@ use std::sync::Arc;
 use certs::ticket::{Ticket, VerifiedTicket};
 use data_encoding::BASE64URL_NOPAD;
 use http::{HeaderMap, HeaderName, HeaderValue};
-use mesh_config::api::sso::web::digest_of;
+use mesh_api::sso::web::digest_of;
 use mesh_proto::actor::{Actor, UserAttributes};
 use mesh_proto::principal::Principal;
 use parking_lot::RwLock;

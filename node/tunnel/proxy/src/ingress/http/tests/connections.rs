@@ -102,7 +102,7 @@ async fn the_list_of_open_streams_keeps_its_limit() {
         open.push(dialer.dial(&target.addr.to_string()).await.unwrap());
     }
     for (limit, listed) in [(Some(2), 2), (Some(4), 3), (None, 3)] {
-        let query = mesh_config::api::admin_api::StreamsQuery {
+        let query = mesh_api::admin_api::StreamsQuery {
             limit,
             ..Default::default()
         };

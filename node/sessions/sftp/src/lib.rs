@@ -1,4 +1,17 @@
 //! SFTP version 3, which carries volumes: limits, errors and paths. russh-sftp provides the packets. See docs/internals/wire.md.
+//!
+//! This crate is a part of `node`, and only what `node` re-exports is stable.
+
+#![cfg(unix)]
+#![allow(
+    missing_docs,
+    reason = "most items are public only for other crates of the workspace"
+)]
+
+#[cfg(any(test, mesh_fuzz))]
+#[macro_use]
+#[path = "../../../fuzz/target_macro.rs"]
+mod target_macro;
 
 use std::io::{self, ErrorKind};
 use std::os::unix::ffi::OsStrExt as _;

@@ -89,7 +89,7 @@ pub fn domain_of<'a>(search_domains: impl IntoIterator<Item = &'a str>) -> &'a s
 }
 
 /// Repeats the rules for `svc.cluster.local` with the real domain, which installers cannot know.
-pub(crate) fn allow_cluster_domain(allow: &mut AllowList) {
+pub fn allow_cluster_domain(allow: &mut AllowList) {
     let own = format!(".svc.{}:", cluster_domain());
     let texts = allow.0.iter().map(ToString::to_string);
     let twins = texts.filter_map(|text| {

@@ -5,13 +5,9 @@
 //! that parsers only handle UTF-8 with `\n`.
 
 use encoding_rs::UTF_8;
-use rustls_pki_types::pem;
 
 /// The byte-order mark in UTF-8. In concatenated files, it can be at the start of any line.
 const BOM: &[u8] = "\u{feff}".as_bytes();
-
-pub(crate) const CUT_BEFORE_END: &str = "it is cut off before its END line";
-pub(crate) const CUT_IN_BEGIN: &str = "it is cut off in a BEGIN line, or has lost its line breaks";
 
 /// The encoding of a file is not supported. `Display` continues a sentence that begins with the name of the file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -93,23 +89,6 @@ pub fn decode_lossy(bytes: &[u8]) -> String {
     String::from_utf8_lossy(&text).into_owned()
 }
 
-/// Describes an error of the PEM parser, whose own messages list bytes of the file, which may be those of a key.
-#[must_use]
-pub fn describe_pem_error(error: &pem::Error) -> String {
-    const LABEL_BYTES_MAX: usize = 64;
-    // Without line breaks, the parser takes the whole text for a label.
-    if matches!(error, pem::Error::MissingSectionEnd { end_marker } if end_marker.len() <= LABEL_BYTES_MAX)
-    {
-        CUT_BEFORE_END.to_owned()
-    } else if let pem::Error::MissingSectionEnd { .. } | pem::Error::IllegalSectionStart { .. } =
-        error
-    {
-        CUT_IN_BEGIN.to_owned()
-    } else {
-        error.to_string()
-    }
-}
-
 /// Returns the normalized lines, and the fault of the encoding. The caller decides about bytes that are not UTF-8.
 fn decode(bytes: &[u8], trim: fn(&[u8]) -> &[u8]) -> (Vec<u8>, Option<EncodingError>) {
     let (decoded, encoding, is_malformed) = UTF_8.decode(bytes);
@@ -150,6 +129,25 @@ fn normalize_lines(mut rest: &[u8], trim: fn(&[u8]) -> &[u8]) -> Vec<u8> {
 fn line_at(text: &[u8], offset: usize) -> usize {
     text[..offset].iter().filter(|byte| **byte == b'\n').count() + 1
 }
+
+#[cfg(any(test, mesh_fuzz))]
+fuzz_target!(
+    text_encoding,
+    [
+        "\u{feff}a\r\n b \rc\n",
+        b"\xff\xfea\0",
+        b"a\n\xe4",
+        b"a\nb\0\r\0\n\0",
+        b"a\n\0b\r\0\n\0"
+    ],
+    |data: &[u8]| {
+        for decoded in [decode_text(data).map(String::into_bytes), decode_pem(data)] {
+            let decoded = decoded.unwrap_or_default();
+            assert!(decoded.len() <= data.len() * 3 / 2);
+            assert!(!decoded.contains(&b'\r') && !decoded.contains(&0));
+        }
+    }
+);
 
 #[cfg(test)]
 mod tests {

@@ -1,4 +1,16 @@
 //! The log of a running node. Its level can be changed for a limited time, and its last lines are kept in memory.
+//!
+//! This crate is a part of `node`, and only what `node` re-exports is stable.
+
+#![allow(
+    missing_docs,
+    reason = "most items are public only for other crates of the workspace"
+)]
+
+#[cfg(any(test, mesh_fuzz))]
+#[macro_use]
+#[path = "../../../fuzz/target_macro.rs"]
+mod target_macro;
 
 mod file;
 mod h2_events;
@@ -11,9 +23,10 @@ use std::io;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use mesh_config::api::admin_api::LogLevel;
+use mesh_api::admin_api::LogLevel;
 use mesh_config::{InvalidFilter, LogConfig, LogFormat, log_filter, log_filter_with_audit};
 use mesh_io::tasks::sleep_until;
+use mesh_metrics::{Declaration, Metric};
 use parking_lot::Mutex;
 use prometheus::IntCounter;
 use tokio::sync::watch;
@@ -28,13 +41,17 @@ pub use self::file::LogFile;
 use self::h2_events::WithH2Events;
 use self::line::{TextFields, Utc};
 pub use self::queue::LineQueue;
-pub(crate) use self::recent::LastLines;
+pub use self::recent::LastLines;
 use self::recent::{LineFormat, LogWriter};
-use super::metrics::catalog::LOG_LINES_DROPPED;
-use crate::observe::metrics::MetricsError;
 
 /// The target that operators name in `log.level`.
 const LOG_TARGET: &str = "node::log";
+
+/// The declaration of [`dropped_lines`], for the catalog of a node's metrics.
+pub const DROPPED_LINES: Declaration = Declaration::new(
+    "mesh_log_lines_dropped_total",
+    "Lines of the log that were dropped because standard error was not read.",
+);
 
 /// When a line was last dropped.
 static LAST_DROP: Mutex<Option<Instant>> = Mutex::new(None);
@@ -56,14 +73,14 @@ struct State {
 }
 
 /// Returns the counter of lines dropped because standard error was not read. It is global because the log is.
-pub(crate) fn dropped_lines() -> Result<IntCounter, MetricsError> {
+pub fn dropped_lines() -> prometheus::Result<IntCounter> {
     static LINES: OnceLock<IntCounter> = OnceLock::new();
-    let lines = LOG_LINES_DROPPED.create()?;
+    let lines = Metric::<IntCounter>::new(DROPPED_LINES).create()?;
     Ok(LINES.get_or_init(|| lines).clone())
 }
 
 /// Returns when a line was last dropped.
-pub(crate) fn last_drop() -> Option<Instant> {
+pub fn last_drop() -> Option<Instant> {
     *LAST_DROP.lock()
 }
 

@@ -1,12 +1,11 @@
-//! Creates or replaces a file in one step, through a temporary file beside it. It is not a stable API.
+//! Creates or replaces a file in one step, through a temporary file beside it.
 
+use std::ffi::OsString;
 use std::fs::{self, File, Metadata};
 use std::io::{self, Write as _};
 use std::path::Path;
 
 use tempfile::NamedTempFile;
-
-use crate::files::temporary_prefix;
 
 /// The longest name of a file on common file systems.
 const NAME_BYTES_MAX: usize = 255;
@@ -110,6 +109,15 @@ impl FileAccess<'_> {
         }
         Ok(())
     }
+}
+
+/// Returns the start of the names of the temporary files that are created for `path`.
+#[must_use]
+pub fn temporary_prefix(path: &Path) -> OsString {
+    let mut prefix = OsString::from(".tmp.");
+    prefix.push(path.file_name().unwrap_or_default());
+    prefix.push(".");
+    prefix
 }
 
 #[cfg(test)]

@@ -1,7 +1,14 @@
 //! Declares metrics: each has one entry in a catalog, with its name, its help, its labels and its row in the manual.
 //!
-//! It is in this crate because no lower one has metrics. `BLESS=1 cargo test metric_tables` writes the rows into
+//! `BLESS=1 cargo test metric_tables` writes the rows into
 //! `docs/reference/metrics.md`.
+//!
+//! This crate is a part of `node`, and only what `node` re-exports is stable.
+
+#![allow(
+    missing_docs,
+    reason = "most items are public only for other crates of the workspace"
+)]
 
 use std::marker::PhantomData;
 
@@ -28,7 +35,6 @@ const NETWORK_SECONDS: &[f64] = &[
 ///     INFLIGHT_LEASES: IntGauge = Declaration::new("mesh_agent_inflight_leases", "Attempts in progress.");
 /// }
 /// ```
-#[doc(hidden)]
 #[macro_export]
 macro_rules! metrics {
     (
@@ -37,14 +43,14 @@ macro_rules! metrics {
     ) => {
         $(
             $(#[doc = $meaning])*
-            $visibility const $name: $crate::metric::Metric<$family> = $crate::metric::Metric::new($declaration);
+            $visibility const $name: $crate::Metric<$family> = $crate::Metric::new($declaration);
         )+
 
-        const $table: $crate::metric::Table = $crate::metric::Table {
+        const $table: $crate::Table = $crate::Table {
             heading: $heading,
             role: $role,
-            rows: &[$($crate::metric::Row {
-                kind: <$family as $crate::metric::Family>::KIND,
+            rows: &[$($crate::Row {
+                kind: <$family as $crate::Family>::KIND,
                 declaration: $name.declaration,
                 meaning: concat!($($meaning),*),
             }),+],

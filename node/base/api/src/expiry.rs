@@ -50,7 +50,7 @@ impl Lifetime {
 }
 
 /// Returns when a certificate has expired or will expire; `None` if that is not soon. Both times are in Unix seconds.
-pub(crate) fn warning(not_after: i64, now: i64) -> Option<String> {
+pub fn warning(not_after: i64, now: i64) -> Option<String> {
     let days = not_after.saturating_sub(now) / DAY_SECS;
     let until = format_utc(not_after);
     if not_after < now {

@@ -1,9 +1,4 @@
 //! The interface of a store for tunnel resources: one trait with etcd's semantics.
-//!
-//! The engines are in `mesh-store`. The trait is here because [`Hooks`](crate::hooks::Hooks) lets an embedding
-//! application bring its own store, and an agent has hooks but needs no engine.
-
-mod error;
 
 use std::fmt;
 use std::time::Duration;
@@ -11,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use mesh_io::net::BoxFuture;
 
-pub use self::error::StoreError;
+use crate::StoreError;
 
 /// The number of changes of a store. 0 is before the first change.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 
 pub use self::name::WorkloadName;
-use crate::api::admin_api::InterceptReport;
+use crate::admin_api::InterceptReport;
 
 /// The built-in service of an agent that serves the API.
 pub const SERVICE: &str = "workloads";

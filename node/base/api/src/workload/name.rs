@@ -69,7 +69,7 @@ impl WorkloadName {
     /// | `web`, `web.shop`, `web.shop:proxy` | `web` |
     /// | `web.data` | `web.data` |
     /// | `api.v2.shop` | `api.v2.shop` |
-    pub(crate) fn of_table(&self, namespaces: &[NodeName]) -> Self {
+    pub fn of_table(&self, namespaces: &[NodeName]) -> Self {
         let namespace = self.namespace.as_ref().or(namespaces.first());
         let is_needed = namespace != namespaces.first() || self.name.contains('.');
         Self {

@@ -93,21 +93,18 @@ fn conflict(current: Revision) -> String {
 }
 
 impl StoreError {
-    #[doc(hidden)]
-    pub fn corrupt(path: &Path, what: impl Into<String>) -> Self {
+    pub(crate) fn corrupt(path: &Path, what: impl Into<String>) -> Self {
         let (path, what) = (path.to_owned(), what.into());
         Self::Corrupt { path, what }
     }
 
-    #[doc(hidden)]
-    pub fn foreign(path: &Path, what: impl Into<String>) -> Self {
+    pub(crate) fn foreign(path: &Path, what: impl Into<String>) -> Self {
         let (path, what) = (path.to_owned(), what.into());
         Self::Foreign { path, what }
     }
 
     /// An `Unreachable` error after which the store is certainly unchanged.
-    #[doc(hidden)]
-    pub fn unreachable(what: impl Into<String>) -> Self {
+    pub(crate) fn unreachable(what: impl Into<String>) -> Self {
         Self::Unreachable {
             what: what.into(),
             maybe_done: false,
