@@ -3,7 +3,7 @@
 //! | file | subject |
 //! |---|---|
 //! | `agents` | dials of agents: by default, with a grant, in both directions at once |
-//! | `binary` | the binary with grants in its config file |
+//! | `config_file` | the binary with grants in its config file |
 //! | `users` | grants for users, tokens and ingresses |
 //! | `reading` | what users see with and without the right `read` |
 //! | `listing` | `mesh access`, compared with real dials and requests |
@@ -13,7 +13,7 @@
 //! | `support` | shared helpers |
 
 mod agents;
-mod binary;
+mod config_file;
 mod floods;
 mod groups;
 mod hostile;

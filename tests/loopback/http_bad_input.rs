@@ -6,7 +6,7 @@
 //! | `refusals` | requests that cannot be served, and their errors |
 //! | `framing` | messages that two HTTP implementations could interpret differently |
 //! | `endings` | interrupted bodies |
-//! | `fields` | header fields of forwarded messages |
+//! | `headers` | headers of forwarded messages |
 //! | `access` | hosts, origins, tokens and certificates |
 //! | `exchanges` | trailers, `Expect`, WebSocket |
 //! | `upstream_tls` | targets over TLS |
@@ -15,8 +15,8 @@
 mod access;
 mod endings;
 mod exchanges;
-mod fields;
 mod framing;
+mod headers;
 mod refusals;
 mod support;
 mod upstream_tls;

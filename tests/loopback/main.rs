@@ -14,5 +14,4 @@ mod resume;
 mod sso;
 mod streams;
 mod trust;
-mod tunnels;
 mod wire;

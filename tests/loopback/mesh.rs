@@ -2,9 +2,9 @@
 
 mod admin_clients;
 mod agents;
+mod commands;
 mod explain;
 mod probes;
 mod sites;
 mod trace;
-mod verbs;
 mod whole_mesh;

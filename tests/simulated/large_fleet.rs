@@ -18,7 +18,7 @@ mod scenario;
 use mesh_harness::Result;
 use mesh_harness::sim::{World, run};
 
-use crate::large::fleet::{LoadedFleet, Size};
+use crate::large_fleet::fleet::{LoadedFleet, Size};
 
 async fn scenario(world: &mut World, size: Size) -> Result {
     let mut fleet = LoadedFleet::start(world, size).await?;

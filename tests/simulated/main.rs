@@ -7,13 +7,15 @@ mod bad_mesh;
 mod clusters;
 mod explore;
 mod failover;
-mod hazards;
-mod large;
+mod large_fleet;
 mod mesh;
+mod quic;
 mod renewal;
 mod resume;
-mod sim;
+mod simulator;
 mod sites;
+mod streams;
+mod users;
 mod websocket;
 mod week;
 

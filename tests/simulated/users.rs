@@ -1,5 +1,12 @@
 //! Users that lose their proxy: a client with local ports, in virtual time.
 
+mod certificates;
+mod detours;
+mod first_dial;
+mod isolated;
+mod leaving;
+mod near;
+
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;

@@ -13,7 +13,7 @@
 mod across;
 mod ends;
 mod faults;
+mod hosts;
 #[cfg(feature = "etcd")]
 mod outage;
-mod site;
 mod support;

@@ -3,8 +3,8 @@
 
 #![expect(clippy::disallowed_methods, reason = "real programs run in real time")]
 
+mod fleet;
 mod programs;
 mod revoked;
-mod site;
 mod sockets;
 mod workload;

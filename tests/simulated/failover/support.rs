@@ -17,7 +17,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use crate::agents::support::{MS, SECOND, to_count};
-use crate::sim::users::{User, addresses};
+use crate::users::{User, addresses};
 use crate::websocket::support::ECHO;
 
 /// The paths of the POST requests that have reached a target.

@@ -10,7 +10,7 @@ use mesh_proto::name::AgentName;
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
 
-use crate::large::load::{Ended, Load};
+use crate::large_fleet::load::{Ended, Load};
 
 pub(crate) const SECOND: Duration = Duration::from_secs(1);
 const MS: Duration = Duration::from_millis(1);

@@ -14,7 +14,7 @@ use rand::seq::IndexedRandom as _;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use crate::large::fleet::SECOND;
+use crate::large_fleet::fleet::SECOND;
 
 /// The default of `proxy.dial_deadline`, and a margin for tokio's timers and the last hop.
 const DIAL_DEADLINE: Duration = Duration::from_millis(10_100);

@@ -8,8 +8,8 @@ use mesh_harness::{Result, depth};
 use rand::RngExt as _;
 use rand::seq::SliceRandom as _;
 
-use crate::large::fleet::{LoadedFleet, SECOND, healthy};
-use crate::large::load::Ended;
+use crate::large_fleet::fleet::{LoadedFleet, SECOND, healthy};
+use crate::large_fleet::load::Ended;
 
 /// All certificates are valid for a clock that is off by this much.
 const HALF_AN_HOUR: i64 = 1_800;

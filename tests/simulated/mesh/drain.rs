@@ -1,5 +1,7 @@
 //! Proxies that drain and leave the mesh.
 
+mod only_node;
+
 use anyhow::ensure;
 use mesh_harness::Result;
 use mesh_harness::sim::{Fleet, Service, echoes, run};

@@ -10,7 +10,7 @@ use node::user::Event;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
 use super::hops::{Hop, agent_hop, load, peer_hop, tunnel_hop};
-use crate::sim::users::{User, addresses, fleet};
+use crate::users::{User, addresses, fleet};
 use crate::websocket::support::EchoStream;
 
 const SECOND: Duration = Duration::from_secs(1);

@@ -9,7 +9,7 @@ use mesh_proto::grant::{Grant, Permission};
 
 use super::sockets::Traffic;
 use super::support::{MS, Resumable, SECOND, TIMEOUT, Target};
-use crate::sim::users::{User, addresses};
+use crate::users::{User, addresses};
 
 /// Starts the user's proxy in the cluster of the world, and a proxy and the agent in the cluster `B`.
 async fn two_clusters(world: &mut World) -> Result<Resumable> {

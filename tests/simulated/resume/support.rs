@@ -11,7 +11,7 @@ use node::net::{Listener, Network as _};
 use tokio::time::timeout;
 
 use super::sockets::Sockets;
-use crate::sim::users::{User, addresses};
+use crate::users::{User, addresses};
 
 pub(super) const MS: Duration = Duration::from_millis(1);
 pub(super) const SECOND: Duration = Duration::from_secs(1);

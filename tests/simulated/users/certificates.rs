@@ -10,7 +10,7 @@ use mesh_proto::refusal::Reason;
 use node::user::{DialError, Event};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-use crate::sim::users::{User, addresses, fleet};
+use crate::users::{User, addresses, fleet};
 
 #[test]
 fn an_expired_user_opens_no_stream_until_it_has_a_new_certificate() -> Result {

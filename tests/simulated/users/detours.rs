@@ -11,7 +11,7 @@ use node::user::forward::Forwarder;
 use node::user::spec::remote;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-use crate::sim::users::{User, addresses, fleet_of};
+use crate::users::{User, addresses, fleet_of};
 
 const MS: Duration = Duration::from_millis(1);
 const SECOND: Duration = Duration::from_secs(1);

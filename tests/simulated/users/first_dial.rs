@@ -8,7 +8,7 @@ use mesh_harness::sim::{HostId, Link, NodeId, Running, World, echoes, run};
 use node::user::Request;
 use tokio::task::JoinSet;
 
-use super::users::{User, addresses, fleet, fleet_of};
+use crate::users::{User, addresses, fleet, fleet_of};
 
 const MS: Duration = Duration::from_millis(1);
 

@@ -8,7 +8,7 @@ use mesh_harness::sim::{Link, Service, World, run};
 use node::user::Event;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-use crate::sim::users::{User, addresses, fleet};
+use crate::users::{User, addresses, fleet};
 
 const MS: Duration = Duration::from_millis(1);
 const SECOND: Duration = Duration::from_secs(1);

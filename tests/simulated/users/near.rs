@@ -10,7 +10,7 @@ use node::net::Socket;
 use node::user::Event;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-use crate::sim::users::{User, addresses, fleet_of};
+use crate::users::{User, addresses, fleet_of};
 
 const MS: Duration = Duration::from_millis(1);
 const SECOND: Duration = Duration::from_secs(1);

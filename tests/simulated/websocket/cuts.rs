@@ -9,7 +9,7 @@ use super::support::{
     BOTH, Connections, ECHO, EchoStream, MINUTE, SECOND, UDP, WEBSOCKET, changes, connections,
     dial_echo, has_within, start_agent,
 };
-use crate::sim::users::{User, addresses};
+use crate::users::{User, addresses};
 
 async fn transfer(world: &World, proxy: NodeId, agent: NodeId) -> Result {
     let echo = async { dial_echo(world, proxy, agent).await?.finish().await };

@@ -18,7 +18,7 @@ use super::support::{
     start_agent,
 };
 use crate::agents::support::advertise_nowhere;
-use crate::sim::users::{User, addresses};
+use crate::users::{User, addresses};
 
 /// The first attempt to return follows after a minute with 20 % jitter.
 const RETURN_BOUND: Duration = Duration::from_secs(75);

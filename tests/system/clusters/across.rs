@@ -7,7 +7,7 @@ use mesh_harness::Result;
 use mesh_harness::programs::{Sha256, run};
 use mesh_harness::services::pattern;
 
-use crate::clusters::site::{A, ADDRESSES, B, Place, StoreKind, TwoClusters};
+use crate::clusters::hosts::{A, ADDRESSES, B, Place, StoreKind, TwoClusters};
 use crate::clusters::support::until;
 
 /// With etcd, one upsert reaches both proxies of B. `ends` has proxies that each store tunnels in their own file.

@@ -3,7 +3,7 @@
 use anyhow::ensure;
 use mesh_harness::Result;
 
-use crate::clusters::site::{A, ADDRESSES, Place, StoreKind, TwoClusters};
+use crate::clusters::hosts::{A, ADDRESSES, Place, StoreKind, TwoClusters};
 use crate::clusters::support::until;
 
 /// A tunnel ends with its time to live, and with `del`. An open session continues, new dials are refused, and the
@@ -62,7 +62,7 @@ fn removed(kind: StoreKind) -> Result {
         ensure!(count == 4, "{count} connections: {}", proxy.log());
     }
     // Deleting a missing tunnel fails with exit code 1.
-    let missing = site.node(crate::clusters::site::B, 0, &["tunnel", "del", A])?;
+    let missing = site.node(crate::clusters::hosts::B, 0, &["tunnel", "del", A])?;
     ensure!(
         missing.code() == Some(1) && missing.stderr.contains("there is no tunnel to"),
         "{missing:?}"

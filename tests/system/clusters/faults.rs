@@ -3,7 +3,7 @@
 use anyhow::{Context as _, ensure};
 use mesh_harness::{Result, depth};
 
-use crate::clusters::site::{A, ADDRESSES, B, Place, StoreKind, TwoClusters};
+use crate::clusters::hosts::{A, ADDRESSES, B, Place, StoreKind, TwoClusters};
 use crate::clusters::support::until;
 
 /// Invalid tunnels are rejected or report an error, and do not affect others.

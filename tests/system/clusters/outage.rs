@@ -3,7 +3,7 @@
 use anyhow::{Context as _, ensure};
 use mesh_harness::Result;
 
-use crate::clusters::site::{A, ADDRESSES, B, Place, StoreKind, TwoClusters};
+use crate::clusters::hosts::{A, ADDRESSES, B, Place, StoreKind, TwoClusters};
 use crate::clusters::support::until;
 
 /// During the outage, tunnels and sessions continue, and a proxy that starts has no tunnels. After it, the proxies

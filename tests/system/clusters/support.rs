@@ -9,7 +9,7 @@ use mesh_harness::Result;
 use mesh_harness::probe::{PATIENCE, pause_after};
 use node::admin_api::{Route, Status, TunnelReport, Tunnels};
 
-use crate::clusters::site::{A, B, FAR_WEB, NEAR_WEB, Place, TwoClusters};
+use crate::clusters::hosts::{A, B, FAR_WEB, NEAR_WEB, Place, TwoClusters};
 
 /// Waits until `check` succeeds; returns the time that it took.
 pub(crate) fn until(what: &str, mut check: impl FnMut() -> Result) -> Result<Duration> {

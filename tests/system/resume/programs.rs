@@ -8,7 +8,7 @@ use mesh_harness::processes::SHORT_TIMERS;
 use mesh_harness::{Result, depth};
 use serde_json::Value;
 
-use super::site::Restartable;
+use super::fleet::Restartable;
 use super::workload::{Servers, Workload};
 use crate::websocket::support::Hosts;
 

@@ -9,7 +9,7 @@ use mesh_harness::access::EVERYONE;
 use mesh_harness::binary::{self, Process};
 use mesh_harness::sshd::Sshd;
 
-use super::site::Restartable;
+use super::fleet::Restartable;
 
 #[test]
 fn a_removed_grant_ends_only_the_shell_of_its_user() -> Result {

@@ -9,7 +9,7 @@ use mesh_harness::binary::Process;
 use mesh_harness::probe::PATIENCE;
 use mesh_harness::processes::SHORT_TIMERS;
 
-use super::site::Restartable;
+use super::fleet::Restartable;
 use crate::agents::support::until;
 use crate::forward::support::Forward;
 

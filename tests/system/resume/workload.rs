@@ -18,7 +18,7 @@ use mesh_harness::services::{Checksum, pattern};
 use mesh_harness::sshd::Sshd;
 use tempfile::TempDir;
 
-use super::site::Restartable;
+use super::fleet::Restartable;
 use crate::agents::support::until;
 use crate::forward::support::Forward;
 

@@ -1,5 +1,5 @@
 //! Tests of etcd alone: real processes, in clusters of one member and of three.
 
 mod cluster;
-mod one;
+mod one_member;
 pub(crate) mod support;

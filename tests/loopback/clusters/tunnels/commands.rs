@@ -9,7 +9,7 @@ use mesh_harness::http::Client;
 use mesh_harness::probe::PATIENCE;
 use node::admin_api::{Status, TunnelChange, Tunnels};
 
-use crate::tunnels::support::TunnelAdmin;
+use crate::clusters::tunnels::support::TunnelAdmin;
 
 const STORE: &str = "[store]\nurl = \"redb:store.redb\"\n";
 

@@ -10,7 +10,7 @@ use mesh_proto::refusal::Reason;
 use mesh_proto::wire::{ALPN_USER, Answer, Open, OpenAdmin};
 use node::admin_api::{Status, Tunnels};
 
-use crate::tunnels::support::TunnelAdmin;
+use crate::clusters::tunnels::support::TunnelAdmin;
 
 const CONFIG: &str = "drain_notice = \"20s\"\ndrain_deadline = \"25s\"\n\
     [store]\nurl = \"redb:store.redb\"\n\

@@ -13,7 +13,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::{deny, differing, is_ready, lift, listed};
 use crate::mesh::support::{SECOND, is_meshed};
-use crate::sim::users::{User, addresses, fleet};
+use crate::users::{User, addresses, fleet};
 
 /// Proxies, an agent at all of them, and the host of the user alice.
 struct Cluster {

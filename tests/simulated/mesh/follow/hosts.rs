@@ -15,7 +15,7 @@ use tempfile::TempDir;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use crate::mesh::support::SECOND;
-use crate::sim::users::{User, addresses};
+use crate::users::{User, addresses};
 
 pub(super) const SOURCE: &str = "serve_config = 'shared'\ndial_needs_grant = true";
 pub(super) const FOLLOWER: &str = "follow = 'proxy-1'";

@@ -1,4 +1,4 @@
-//! Single rules of the controller. `tests/simulated/hazards/links.rs` tests it on whole links.
+//! Single rules of the controller. `tests/simulated/quic/links.rs` tests it on whole links.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! Single rules. `tests/simulated/hazards/reordering.rs` tests whole links.
+//! Single rules. `tests/simulated/quic/reordering.rs` tests whole links.
 
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
