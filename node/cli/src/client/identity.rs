@@ -156,6 +156,11 @@ pub(crate) fn names_proxies(texts: &[String]) -> bool {
     texts.iter().any(|text| !text.trim().is_empty())
 }
 
+/// The error of a command that needs the address of a proxy, and has none.
+pub(crate) fn no_proxy_named() -> CliError {
+    CliError::Usage("no proxy is named: write --proxy HOST[:PORT], or set MESH_PROXY".into())
+}
+
 /// Parses the proxies of `--proxy`.
 ///
 /// # Errors
@@ -167,9 +172,7 @@ pub(crate) fn proxies(texts: &[String]) -> Result<Vec<String>, CliError> {
         .filter(|text| !text.is_empty())
         .collect();
     if texts.is_empty() {
-        return Err(CliError::Usage(
-            "no proxy is named: write --proxy HOST[:PORT], or set MESH_PROXY".into(),
-        ));
+        return Err(no_proxy_named());
     }
     if texts.len() > PROXIES_MAX {
         return Err(CliError::Usage(format!(

@@ -1,4 +1,4 @@
-//! Selects the node of a verb from its flags, the environment and the login.
+//! Selects the node of a command from its flags, the environment and the login.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -43,7 +43,7 @@ pub(crate) fn with_client<T>(
     run(args.client(DefaultNode::Login)?, work)
 }
 
-/// Like [`with_client`], for verbs that affect one node. They never take the proxies of a login or a join file, because
+/// Like [`with_client`], for commands that affect one node. They never take the proxies of a login or a join file, because
 /// such an address can lead to any proxy.
 pub(crate) fn with_node_client<T>(
     args: &AdminArgs,
@@ -81,7 +81,7 @@ fn env(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.is_empty())
 }
 
-/// The node of a verb whose flags and variables name none.
+/// The node of a command whose flags and variables name none.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum DefaultNode {
     /// A proxy of the login; without a login, the node of this host.
@@ -90,6 +90,17 @@ enum DefaultNode {
     ThisHost,
     /// Like `ThisHost`, or else the only proxy of this host.
     ProxyOfThisHost,
+}
+
+/// How a command reaches its node. [`AdminArgs::route`] chooses it.
+#[derive(Debug)]
+enum Route {
+    /// HTTP to an admin listener: the named one, or else that of this host's node.
+    Listener,
+    /// QUIC to the proxies of `--proxy` or `MESH_PROXY`.
+    NamedProxies(Vec<String>),
+    /// QUIC to the proxies that are stored with the user's identity, in its join file or its login.
+    StoredProxies,
 }
 
 impl AdminArgs {
@@ -107,12 +118,24 @@ impl AdminArgs {
         self.names_listener() || self.identity_path().is_some()
     }
 
-    /// Flags take precedence over variables.
+    /// Whether a flag names a listener, or `MESH_ADMIN` does and no flag selects QUIC. The parser rejects flags of both
+    /// kinds together.
     fn names_listener(&self) -> bool {
         let has_quic_flag = !self.proxy.is_empty() || self.identity.is_some();
         self.admin.is_some()
             || self.token_file.is_some()
             || (!has_quic_flag && env("MESH_ADMIN").is_some())
+    }
+
+    /// The values of `--proxy`, or else of `MESH_PROXY`. They can be blank: `--proxy ''` selects QUIC and overrides the
+    /// variable, but names no proxy.
+    fn proxy_values(&self) -> Vec<String> {
+        if !self.proxy.is_empty() {
+            return self.proxy.clone();
+        }
+        env("MESH_PROXY")
+            .map(|list| list.split(',').map(str::to_owned).collect())
+            .unwrap_or_default()
     }
 
     fn identity_path(&self) -> Option<PathBuf> {
@@ -136,11 +159,7 @@ impl AdminArgs {
             return self.cluster_client();
         }
         let cluster = &credentials.identity().cluster;
-        let mut proxies = self.proxy.clone();
-        if proxies.is_empty() {
-            let variable = env("MESH_PROXY").unwrap_or_default();
-            proxies = variable.split(',').map(str::to_owned).collect();
-        }
+        let mut proxies = self.proxy_values();
         if let Some(path) = self.identity_path() {
             let read = IdentityFile::new(&path).read_pem();
             let (file, user) = read.map_err(|why| CliError::Usage(format!("--identity {why}")))?;
@@ -168,12 +187,59 @@ impl AdminArgs {
         Ok(AdminClient::over_quic(config))
     }
 
+    fn client(&self, default: DefaultNode) -> Result<AdminClient, CliError> {
+        match self.route(default)? {
+            Route::Listener => self.listener_client(default),
+            Route::NamedProxies(proxies) => {
+                // Report a wrong address before a missing identity.
+                identity::proxies(&proxies)?;
+                self.user_client(&proxies)
+            }
+            Route::StoredProxies => self.user_client(&[]),
+        }
+    }
+
+    /// Flags take precedence over variables, `MESH_ADMIN` over `MESH_PROXY`, and all of them over the login.
+    ///
+    /// # Errors
+    /// If a command for one node selects QUIC but names no proxy, or the current login cannot be determined.
+    fn route(&self, default: DefaultNode) -> Result<Route, CliError> {
+        if self.names_listener() {
+            return Ok(Route::Listener);
+        }
+        let proxies = self.proxy_values();
+        if identity::names_proxies(&proxies) {
+            return Ok(Route::NamedProxies(proxies));
+        }
+        let has_blank_proxy = !proxies.is_empty();
+        let selects_quic = has_blank_proxy || self.identity.is_some();
+        // A stored address can lead to any proxy, so it does not suit a command for one node.
+        let accepts_any_proxy = default == DefaultNode::Login;
+        if selects_quic {
+            return if accepts_any_proxy {
+                Ok(Route::StoredProxies)
+            } else {
+                Err(identity::no_proxy_named())
+            };
+        }
+        let has_listener_token = env("MESH_TOKEN_FILE").is_some();
+        if accepts_any_proxy && !has_listener_token && self.has_stored_proxies()? {
+            return Ok(Route::StoredProxies);
+        }
+        Ok(Route::Listener)
+    }
+
+    /// Whether the named identity is a join file, or the user has a current login.
+    fn has_stored_proxies(&self) -> Result<bool, CliError> {
+        let has_join_file = self
+            .identity_path()
+            .is_some_and(|path| IdentityFile::new(&path).is_join());
+        Ok(has_join_file || Logins::of_user().current()?.is_some())
+    }
+
     /// # Errors
     /// If the address is invalid, or the token cannot be read.
-    fn client(&self, default: DefaultNode) -> Result<AdminClient, CliError> {
-        if let Some((identity, config)) = self.user(default)? {
-            return Ok(AdminClient::as_user(config, Some(identity)));
-        }
+    fn listener_client(&self, default: DefaultNode) -> Result<AdminClient, CliError> {
         let (source, text) = match &self.admin {
             Some(text) => ("--admin", Some(text.clone())),
             None => ("MESH_ADMIN", env("MESH_ADMIN")),
@@ -201,36 +267,14 @@ impl AdminArgs {
         })
     }
 
-    /// The identity and the configuration for a connection over QUIC; `None` for an admin listener.
-    fn user(&self, default: DefaultNode) -> Result<Option<(UserIdentity, UserConfig)>, CliError> {
+    /// Returns a client with the user's identity. Without `named_proxies`, it uses those stored with that identity.
+    fn user_client(&self, named_proxies: &[String]) -> Result<AdminClient, CliError> {
         let logins = Logins::of_user();
-        let path = self.identity_path();
-        let has_listener_flag = self.admin.is_some() || self.token_file.is_some();
-        let is_join = |path: &Path| IdentityFile::new(path).is_join();
-        // Flags take precedence over variables, MESH_ADMIN over MESH_PROXY, and all over the login.
-        let proxies = match env("MESH_PROXY") {
-            _ if !self.proxy.is_empty() => self.proxy.join(","),
-            _ if has_listener_flag => return Ok(None),
-            proxies if self.identity.is_some() => proxies.unwrap_or_default(),
-            _ if env("MESH_ADMIN").is_some() => return Ok(None),
-            Some(proxies) => proxies,
-            None if default != DefaultNode::Login || env("MESH_TOKEN_FILE").is_some() => {
-                return Ok(None);
-            }
-            None if path.as_deref().is_some_and(is_join) || logins.current()?.is_some() => {
-                String::new()
-            }
-            None => return Ok(None),
-        };
-        let texts: Vec<String> = proxies.split(',').map(str::to_owned).collect();
-        if default != DefaultNode::Login || identity::names_proxies(&texts) {
-            identity::proxies(&texts)?;
-        }
-        let identity = UserIdentity::select(path.as_deref(), &logins, "--proxy")?;
-        let mut config = identity.config(&texts, &logins)?;
+        let identity = UserIdentity::select(self.identity_path().as_deref(), &logins, "--proxy")?;
+        let mut config = identity.config(named_proxies, &logins)?;
         config.wait_max = CONNECT_DEADLINE;
         config.takes_leaving = true;
-        Ok(Some((identity, config)))
+        Ok(AdminClient::as_user(config, Some(identity)))
     }
 }
 
