@@ -1,7 +1,7 @@
 //! The speed of the simulator.
 //!
 //! ```sh
-//! MESH_SIM_AGENTS=200,1000 cargo test --test simulated --features full-depth sim::measure:: -- --nocapture
+//! MESH_SIM_AGENTS=200,1000 cargo test --test simulated --features full-depth simulator::speed:: -- --nocapture
 //! ```
 //!
 //! On two cores, in the `dev` profile, with three proxies:
