@@ -1,9 +1,14 @@
 # For the Prometheus operator, whose Prometheus runs in the namespace `monitoring`.
+#
+# Edit your own copy freely. In the repository, deploy/render-kubernetes generates this file from the Helm chart.
+
 apiVersion: v1
 kind: Service
 metadata:
   name: agent-metrics
-  labels: { app.kubernetes.io/name: mesh, app.kubernetes.io/component: agent }
+  labels:
+    app.kubernetes.io/component: agent
+    app.kubernetes.io/name: mesh
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
@@ -22,4 +27,4 @@ spec:
     matchLabels: { app.kubernetes.io/name: mesh }
   endpoints:
     # Otherwise the operator's label `service`, which names the Kubernetes Service, would replace ours.
-    - { port: metrics, path: /metrics, interval: 15s, honorLabels: true }
+    - { port: metrics, path: /metrics, interval: "15s", honorLabels: true }

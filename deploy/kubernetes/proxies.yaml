@@ -1,11 +1,25 @@
 # Three proxies. Each is named after its pod, and has the certificate of that name from the Secret
 # `proxy-certs`: proxy-0.pem, proxy-0.key, and so on, beside ca.pem.
+#
+# Edit your own copy freely. In the repository, deploy/render-kubernetes generates this file from the Helm chart.
 
+# Evict one proxy at a time when Kubernetes nodes are drained.
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: proxy
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: { app.kubernetes.io/name: mesh, app.kubernetes.io/component: proxy }
+---
 apiVersion: v1
 kind: ConfigMap
 metadata:
   name: proxy
 data:
+  denied.txt: |
+    # Identities and certificates that the proxies reject, one per line, as in: user:alice
   proxy.toml: |
     role = "proxy"
 
@@ -40,14 +54,14 @@ data:
 
     [log]
     format = "json"
-  denied.txt: |
-    # Identities and certificates that the proxies reject, one per line, as in: user:alice
 ---
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: proxy
-  labels: { app.kubernetes.io/name: mesh, app.kubernetes.io/component: proxy }
+  labels:
+    app.kubernetes.io/component: proxy
+    app.kubernetes.io/name: mesh
 spec:
   serviceName: proxies
   replicas: 3
@@ -59,18 +73,29 @@ spec:
   minReadySeconds: 15
   template:
     metadata:
-      labels: { app.kubernetes.io/name: mesh, app.kubernetes.io/component: proxy }
+      labels:
+        app.kubernetes.io/component: proxy
+        app.kubernetes.io/name: mesh
     spec:
-      automountServiceAccountToken: false
       enableServiceLinks: false
-      # Above proxy.drain_deadline (30s).
+      # Above the config's drain_deadline (30s).
       terminationGracePeriodSeconds: 45
       securityContext:
+        fsGroup: 65532
+        runAsGroup: 65532
         runAsNonRoot: true
         runAsUser: 65532
-        runAsGroup: 65532
-        fsGroup: 65532
-        seccompProfile: { type: RuntimeDefault }
+        seccompProfile:
+          type: RuntimeDefault
+      volumes:
+        - name: config
+          configMap: { name: proxy }
+        # The whole Secret: a `subPath` could select the pod's own files, but would never be updated.
+        - name: certs
+          secret: { secretName: "proxy-certs", defaultMode: 288 } # 0440
+        - name: tokens
+          secret: { secretName: "tokens", defaultMode: 288 }
+      automountServiceAccountToken: false
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
@@ -80,6 +105,22 @@ spec:
       containers:
         - name: proxy
           image: mesh
+          # The proxy has a thread for each core of the node, or of `limits.cpu` if it is set; quic.shards overrides that.
+          resources:
+            limits:
+              memory: 1Gi
+            requests:
+              cpu: 100m
+              memory: 128Mi
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: { drop: [ALL] }
+          volumeMounts:
+            - { name: config, mountPath: /etc/mesh/config, readOnly: true }
+            - { name: certs, mountPath: /etc/mesh/certs, readOnly: true }
+            - { name: tokens, mountPath: /etc/mesh/tokens, readOnly: true }
+            - { name: state, mountPath: /var/lib/mesh }
           args: [--config, /etc/mesh/config/proxy.toml]
           env:
             - name: POD_NAME
@@ -108,27 +149,6 @@ spec:
             httpGet: { path: /healthz, port: metrics }
             periodSeconds: 10
             failureThreshold: 3
-          # The proxy has a thread for each core of the node, or of `limits.cpu` if it is set; quic.shards overrides that.
-          resources:
-            requests: { cpu: 100m, memory: 128Mi }
-            limits: { memory: 1Gi }
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: { drop: [ALL] }
-          volumeMounts:
-            - { name: config, mountPath: /etc/mesh/config, readOnly: true }
-            - { name: certs, mountPath: /etc/mesh/certs, readOnly: true }
-            - { name: tokens, mountPath: /etc/mesh/tokens, readOnly: true }
-            - { name: state, mountPath: /var/lib/mesh }
-      volumes:
-        - name: config
-          configMap: { name: proxy }
-        # The whole Secret: a `subPath` could select the pod's own files, but would never be updated.
-        - name: certs
-          secret: { secretName: proxy-certs, defaultMode: 288 }   # 0440
-        - name: tokens
-          secret: { secretName: tokens, defaultMode: 288 }   # 0440
   volumeClaimTemplates:
     # Argo CD reports a difference unless the kind is written out.
     - apiVersion: v1
@@ -138,14 +158,4 @@ spec:
       spec:
         accessModes: [ReadWriteOnce]
         resources:
-          requests: { storage: 100Mi }
----
-# Evict one proxy at a time when Kubernetes nodes are drained.
-apiVersion: policy/v1
-kind: PodDisruptionBudget
-metadata:
-  name: proxy
-spec:
-  maxUnavailable: 1
-  selector:
-    matchLabels: { app.kubernetes.io/name: mesh, app.kubernetes.io/component: proxy }
+          requests: { storage: "100Mi" }

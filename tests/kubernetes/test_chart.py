@@ -142,6 +142,12 @@ class Chart(unittest.TestCase):
         for alert in alerts:
             self.assertEqual(alert["annotations"]["runbook_url"], f"{page}#{alert['alert'].lower()}")
 
+    def test_generated_files_of_the_kustomization_are_current(self):
+        shutil.copytree(REPOSITORY / "deploy", DIRECTORY / "regenerated")
+        author.run("regenerated/render-kubernetes")
+        result = author.attempt(f"diff --recursive --unified {REPOSITORY}/deploy/kubernetes regenerated/kubernetes")
+        self.assertEqual(result.returncode, 0, f"edit the chart, and run deploy/render-kubernetes:\n{result.stdout}{result.stderr}")
+
     def test_agrees_with_the_kustomization(self):
         author.run("sed -i 's/# - monitoring/- monitoring/' deploy/kubernetes/kustomization.yaml")
         values = "proxy.replicas=3,proxy.tokensSecret=tokens,proxy.kubectlIngress=true,serviceMonitor.enabled=true"

@@ -48,7 +48,7 @@ metadata:
     {{- merge $checksum ($own.podAnnotations | default dict) | toYaml | nindent 4 }}
 spec:
   enableServiceLinks: false
-  # Above drain_deadline (30s).
+  # Above the config's drain_deadline (30s).
   terminationGracePeriodSeconds: {{ $own.terminationGracePeriodSeconds | default 45 | int }}
   securityContext: {{- toYaml $root.Values.podSecurityContext | nindent 4 }}
   {{- with $root.Values.imagePullSecrets }}
@@ -62,7 +62,7 @@ spec:
   volumes:
     - name: config
       configMap: { name: {{ eq $component "proxy" | ternary "proxy" (print "mesh-" $component) }} }
-    # The whole Secret: Kubernetes never updates a `subPath`.
+    # The whole Secret: a `subPath` could select the pod's own files, but would never be updated.
     - name: certs
       {{- if and (eq $component "signer") $root.Values.signer.lifetimes.enabled }}
       projected:
@@ -95,6 +95,9 @@ spec:
 image: {{ include "mesh.image" $root | quote }}
 {{- with $root.Values.image.pullPolicy }}
 imagePullPolicy: {{ . }}
+{{- end }}
+{{- if eq $component "proxy" }}
+# The proxy has a thread for each core of the node, or of `limits.cpu` if it is set; quic.shards overrides that.
 {{- end }}
 resources: {{- toYaml $own.resources | nindent 2 }}
 securityContext:

@@ -7,7 +7,7 @@ metadata:
   namespace: {{ quote .Release.Namespace }}
   {{- include "mesh.objectLabels" (list $ .Values.serviceMonitor.labels) }}
 spec:
-  # Names the job `mesh`, as alerts and dashboard expect.
+  # Names the job `mesh`, as alerts and dashboard expect; the default is the name of each Service.
   jobLabel: app.kubernetes.io/name
   selector:
     matchLabels: { app.kubernetes.io/name: mesh }

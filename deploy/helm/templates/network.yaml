@@ -19,22 +19,25 @@ spec:
     - { name: metrics, port: 7481, targetPort: metrics }
 {{- range $name, $service := include "mesh.services" . | fromYaml }}
 ---
-# For agents and users outside this cluster.
+# For agents and users outside this cluster. UDP and TCP in one LoadBalancer need a provider that
+# supports it; otherwise use two Services that share one address.
 apiVersion: v1
 kind: Service
 metadata:
   name: {{ $name }}
   namespace: {{ quote $.Release.Namespace }}
   {{- include "mesh.objectLabels" (list $) }}
-  {{- /* Argo CD would otherwise merge the ports by their numbers alone. */}}
   {{- $annotations := $service.annotations | default dict }}{{ $argo := "argocd.argoproj.io/sync-options" }}
   {{- if not (get $annotations $argo | contains "ServerSideApply=") }}
     {{- $_ := set $annotations $argo (list (get $annotations $argo) "ServerSideApply=true" | compact | join ",") }}
   {{- end }}
+  # Without ServerSideApply, Argo CD merges the ports by their numbers alone, as `kubectl apply` does without --server-side.
   annotations: {{- toYaml $annotations | nindent 4 }}
 spec:
   type: {{ $service.type }}
   {{- if and $service.externalTrafficPolicy (or (ne $service.type "ClusterIP") $service.externalIPs) }}
+  # With Local, proxies see the agents' own addresses, and packets take no second hop. Behind MetalLB in layer 2 mode,
+  # agents then reach only one node's proxies: see "Traffic policy" in docs/reference/kubernetes.md.
   externalTrafficPolicy: {{ $service.externalTrafficPolicy }}
   {{- end }}
   {{- range $key := list "externalIPs" "loadBalancerIP" "loadBalancerClass" "loadBalancerSourceRanges" }}
@@ -43,11 +46,14 @@ spec:
   {{- end }}
   {{- end }}
   selector: {{ $labels }}
+  {{- if include "mesh.kubectlIngress" $ }}
+  # `mesh kube login` expects the port `https` at the same address as the proxies.
+  {{- end }}
   ports: {{- toYaml $service.ports | nindent 4 }}
 {{- end }}
 {{- if .Values.proxy.tokensSecret }}
 ---
-# For pods that have a token.
+# For pods that have a token: http://users.{{ .Release.Namespace }}:8123/client/…
 apiVersion: v1
 kind: Service
 metadata:
@@ -77,6 +83,7 @@ spec:
   policyTypes: [Ingress]
   ingress:
     {{- if eq $component "proxy" }}
+    # Agents, other proxies and users that authenticate with certificates.
     - ports:
         - { port: quic, protocol: UDP }
         - { port: websocket }
@@ -88,6 +95,7 @@ spec:
         {{- end }}
     {{- end }}
     {{- if $own.tokensSecret }}
+    # Users: pods of this cluster, which authenticate with a token.
     - from:
         - namespaceSelector: {}
       ports:

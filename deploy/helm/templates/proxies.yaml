@@ -49,6 +49,8 @@ spec:
               valueFrom: { fieldRef: { fieldPath: status.podIP } }
             - { name: MESH__TLS__CERT, value: /etc/mesh/certs/$(POD_NAME).pem }
             - { name: MESH__TLS__KEY, value: /etc/mesh/certs/$(POD_NAME).key }
+            # For the other proxies, and for agents that can reach pods; the rest come through the Service
+            # `agents`. With IPv6 addresses: "[$(POD_IP)]:7443".
             - { name: MESH__QUIC__ADVERTISE, value: {{ quote $proxy.advertise }} }
             {{- /* The same keys as in "mesh.configData". */}}
             {{- range $proxy.extraEnv }}
@@ -69,7 +71,9 @@ spec:
           readinessProbe:
             httpGet: { path: /readyz, port: metrics }
             periodSeconds: 2
-            # Longer than a drain, because kube-proxy drops the UDP flows of a pod that is not ready.
+            # /readyz fails from the beginning of a drain, but the pod has to stay ready until its end (33 s): when
+            # a pod is not ready, kube-proxy drops the UDP flows of its agents. A pod that is being deleted gets no
+            # new connections anyway, as long as another one can serve them.
             failureThreshold: 18
           livenessProbe:
             httpGet: { path: /healthz, port: metrics }
@@ -89,6 +93,7 @@ spec:
         resources:
           requests: { storage: {{ quote $proxy.storage.size }} }
 ---
+# Evict one proxy at a time when Kubernetes nodes are drained.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
