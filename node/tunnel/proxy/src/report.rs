@@ -273,7 +273,7 @@ impl ProxyReporter {
         if claims.is_empty() {
             return holders;
         }
-        let reachable = self.router.claimants(agent);
+        let reachable = self.router.finder.claimants(agent);
         let mut order: Vec<NodeName> = reachable.iter().map(|link| link.name.clone()).collect();
         for (owner, _) in &claims {
             if !order.contains(owner) {

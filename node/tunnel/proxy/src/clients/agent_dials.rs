@@ -11,7 +11,7 @@ use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
 use mesh_proto::wire::Open;
 
-use crate::router::{Router, SearchScope};
+use crate::router::{InboundStream, Router, SearchScope};
 
 /// The streams that an agent with a grant to dial can have open to this proxy, including the control stream,
 /// unless `quic.streams_max` is lower. QUIC reserves 116 bytes for each, used or not: 30 KiB per connection.
@@ -41,7 +41,9 @@ pub(crate) async fn serve(
     } else {
         "agent"
     };
-    let Some((inbound, open)) = router.accept(format!("{kind}:{agent}"), send, recv).await else {
+    let Some((inbound, open)) =
+        InboundStream::accept(&router, format!("{kind}:{agent}"), send, recv).await
+    else {
         return;
     };
     match (agent.node(), open) {
@@ -55,7 +57,7 @@ pub(crate) async fn serve(
                 .await;
         }
         (_, Open::Control(open)) if open.is_for_denials() => {
-            let scope = router.denial_scope(&agent);
+            let scope = router.access.denial_scope(&agent);
             inbound.exchange_denials(scope).await;
         }
         (Some(_), _) => {

@@ -149,7 +149,8 @@ impl UserServer {
 
     async fn serve_stream(self: Arc<Self>, user: Arc<User>, send: SendStream, recv: RecvStream) {
         let who = format!("user:{}", user.name);
-        let Some((inbound, open)) = self.router.accept(who, send, recv).await else {
+        let Some((inbound, open)) = InboundStream::accept(&self.router, who, send, recv).await
+        else {
             return;
         };
         if let Some(message) = self.expiry_message(&user) {

@@ -261,7 +261,7 @@ impl SiteMonitor {
     ) -> (Option<SiteAgents>, Option<Standby>) {
         let mut agents = SiteAgents::default();
         if let Some(agent) = choice.only_agent() {
-            match self.router.resolve(agent) {
+            match self.router.access.resolve(agent) {
                 Some(Destination::Here) => return (None, None),
                 Some(Destination::Agent(name)) => self.count_agent(&mut agents, &name, dial),
                 Some(Destination::Cluster(cluster)) => {
@@ -271,16 +271,17 @@ impl SiteMonitor {
             }
             return (Some(agents), None);
         }
-        let [main, standby] = self.router.connected_agents(choice);
+        let [main, standby] = self.router.balancer.connected_agents(choice);
         for name in main.iter().chain(&standby) {
             self.count_agent(&mut agents, name, dial);
         }
         let is_ready = |name: &NodeName| {
-            dial.is_none_or(|dial| self.router.condition(name, dial) == Condition::Ready)
+            dial.is_none_or(|dial| self.router.balancer.condition(name, dial) == Condition::Ready)
         };
         let standby = choice.standby.map(|_| {
             let healthy = standby.iter().filter(|it| is_ready(it)).count();
-            let is_working = |name| dial.is_none_or(|dial| self.router.is_working(name, dial));
+            let is_working =
+                |name| dial.is_none_or(|dial| self.router.balancer.is_working(name, dial));
             let is_in_use = healthy > 0 && !main.iter().any(is_working);
             Standby { healthy, is_in_use }
         });
@@ -297,8 +298,15 @@ impl SiteMonitor {
         if counted?.unhealthy == 0 {
             return None;
         }
-        let mut agents = self.router.connected_agents(choice).into_iter().flatten();
-        agents.find(|name| self.router.reported_condition(name, target) == Condition::WrongProtocol)
+        let mut agents = self
+            .router
+            .balancer
+            .connected_agents(choice)
+            .into_iter()
+            .flatten();
+        agents.find(|name| {
+            self.router.balancer.reported_condition(name, target) == Condition::WrongProtocol
+        })
     }
 
     fn count_agent(&self, agents: &mut SiteAgents, name: &NodeName, target: Option<&DialTarget>) {
@@ -309,7 +317,7 @@ impl SiteMonitor {
             Condition::FailsCheck
         };
         let is_usable = match target {
-            Some(target) => self.router.reported_condition(name, target) <= worst,
+            Some(target) => self.router.balancer.reported_condition(name, target) <= worst,
             None => self.directory.is_connected(&name.into()),
         };
         match (is_here, is_usable) {

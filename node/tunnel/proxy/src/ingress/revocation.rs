@@ -55,7 +55,7 @@ pub(super) struct CurrentStream(Mutex<Weak<OpenStream>>);
 
 impl CurrentStream {
     pub(super) fn set(&self, router: &Router, stream: &Stream) {
-        let open = router.streams.find(stream.meter());
+        let open = router.recorder.streams.find(stream.meter());
         *self.0.lock() = open.as_ref().map(Arc::downgrade).unwrap_or_default();
     }
 

@@ -65,8 +65,9 @@ impl Ingresses {
     /// Creates an empty set. Ingresses will be served on `runtime`.
     pub(crate) fn new(context: IngressContext, runtime: Handle) -> Self {
         let context = Arc::new(context);
-        let _ = context
+        context
             .router
+            .opener
             .room
             .set(Arc::<IngressContext>::downgrade(&context));
         Self {

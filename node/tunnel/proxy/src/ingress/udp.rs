@@ -184,6 +184,7 @@ impl FlowOrigin for Origin {
             let router = &origin.ingress.context.router;
             let check_port = || origin.check_flow(path, &request);
             router
+                .revoker
                 .flow_revoked(&request, dialled.direct, check_port)
                 .await;
         }))

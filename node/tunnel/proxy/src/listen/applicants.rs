@@ -32,7 +32,7 @@ use crate::clients::check;
 use crate::context::metrics::HandshakeRefusal;
 use crate::context::settings::ProxySettings;
 use crate::directory::AgentDirectory;
-use crate::router::SearchScope;
+use crate::router::{InboundStream, SearchScope};
 
 const LOG_TARGET: &str = "node::proxy::applicants";
 
@@ -178,13 +178,15 @@ impl QuicAcceptor {
     async fn serve_request(&self, applicant: &Applicant, send: SendStream, recv: RecvStream) {
         let router = &self.agents.router;
         let principal = applicant.principal();
-        let Some((inbound, open)) = router.accept(principal.to_string(), send, recv).await else {
+        let Some((inbound, open)) =
+            InboundStream::accept(router, principal.to_string(), send, recv).await
+        else {
             return;
         };
 
         if let Some(dial) = open.into_dial()
             && inbound.kind == DialKind::New(IpProtocol::Tcp)
-            && router.is_signer(&dial.agent, &dial.target)
+            && router.access.is_signer(&dial.agent, &dial.target)
         {
             // A machine that reports a denied previous certificate does not get a new one by enrolling again.
             if let Some(previous) = dial.previous_certificate()

@@ -38,10 +38,8 @@ impl Peers {
     ) {
         let who = format!("proxy:{}", link.name);
         // `inbound` is the stream, which still has to be accepted (`opened`) or refused.
-        let Some((mut inbound, opening)) = self
-            .router
-            .accept_frame::<PeerOpening>(who, send, recv)
-            .await
+        let Some((mut inbound, opening)) =
+            InboundStream::accept_frame::<PeerOpening>(&self.router, who, send, recv).await
         else {
             return;
         };

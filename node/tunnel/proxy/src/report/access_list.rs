@@ -157,7 +157,7 @@ impl Listing<'_> {
             (Some(agent), _) | (None, Some(AgentSelector::One(agent))) => Some(agent),
             (None, Some(AgentSelector::Pattern(_)) | None) => None,
         };
-        let destination = one.and_then(|agent| proxy.router.resolve(agent));
+        let destination = one.and_then(|agent| proxy.router.access.resolve(agent));
         let pattern = head.agents.map(ToString::to_string);
         let offered = match (one, &destination, &pattern) {
             (Some(agent), Some(destination), _) => OfferedAgents::One(destination.scope(agent)),
@@ -256,7 +256,7 @@ impl Listing<'_> {
 
     /// Applies the router's checks before the grants, and records a principal that fails them.
     fn accepts(&mut self, principal: &Principal) -> bool {
-        let is_accepted = self.proxy.router.check_principal(principal).is_ok();
+        let is_accepted = self.proxy.router.access.check_principal(principal).is_ok();
         if !is_accepted {
             self.denied.insert(principal.to_string());
         }

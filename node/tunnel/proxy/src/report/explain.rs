@@ -144,7 +144,7 @@ impl ProxyReporter {
         let https = served.filter(|it| it.site.scheme == SiteScheme::Https);
         let names_target = explanation.target.is_some();
         let choice = backend.choice();
-        let attempts = self.router.attempts(backend, actor);
+        let attempts = self.router.balancer.attempts(backend, actor);
         let mut attempts = attempts.with_protocol(protocol).probing(DEADLINE_MAX);
         let mut attempt = match attempts.next() {
             Ok(attempt) => attempt,
@@ -293,7 +293,7 @@ impl ProxyReporter {
     ) -> Option<Destination> {
         let own = &self.settings.cluster;
         let agent = &request.agent;
-        let destination = self.router.resolve(agent);
+        let destination = self.router.access.resolve(agent);
         let description = match &destination {
             None => {
                 steps.add(

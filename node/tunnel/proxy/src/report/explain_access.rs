@@ -85,7 +85,7 @@ impl ProxyReporter {
         names_target: bool,
     ) -> bool {
         let (principal, agent, target) = (&request.principal, &request.agent, &request.target);
-        let (destination, rule) = match self.router.check_access_and_alias(request) {
+        let (destination, rule) = match self.router.access.check_access_and_alias(request) {
             Ok(allowed) => allowed,
             Err(refusal) => {
                 steps.add_diagnosis("grant", StepState::Blocked, &refusal.diagnosis);
@@ -133,7 +133,7 @@ impl ProxyReporter {
     /// Reports the other name of the requested service, if the principal may dial that. If the requested name is not
     /// allowed, this is a warning.
     pub(super) fn explain_alias(&self, steps: &mut Steps, request: &DialRequest, is_allowed: bool) {
-        let Some(Destination::Agent(agent)) = self.router.resolve(&request.agent) else {
+        let Some(Destination::Agent(agent)) = self.router.access.resolve(&request.agent) else {
             return;
         };
         let requested = request.protocol.to(&request.target);
@@ -150,7 +150,11 @@ impl ProxyReporter {
             };
             let mut other_request = request.clone();
             other_request.target = other.target.clone();
-            if self.router.check_access_and_alias(&other_request).is_err()
+            if self
+                .router
+                .access
+                .check_access_and_alias(&other_request)
+                .is_err()
                 || !reported.insert(other.to_string())
             {
                 continue;
@@ -183,12 +187,12 @@ impl ProxyReporter {
 
     /// Lists the further grants that allow the dial; after a refusal, the principal's grants that do not cover it.
     fn explain_other_grants(&self, steps: &mut Steps, request: &DialRequest) {
-        let deciding = match self.router.check_access_and_alias(request) {
+        let deciding = match self.router.access.check_access_and_alias(request) {
             Ok((_, AllowedBy::Grant(_, position))) => Some(position),
             Ok(_) => return,
             Err(_) => None,
         };
-        let Some(destination) = self.router.resolve(&request.agent) else {
+        let Some(destination) = self.router.access.resolve(&request.agent) else {
             return;
         };
         let (policy, scope) = (self.settings.policy(), destination.scope(&request.agent));

@@ -194,7 +194,11 @@ impl ProxyReporter {
         if choice.prefer == Preference::Any {
             return list(agents);
         }
-        let mut measured = Vec::from_iter(agents.iter().map(|it| (self.router.distance(it), it)));
+        let mut measured = Vec::from_iter(
+            agents
+                .iter()
+                .map(|it| (self.router.balancer.distance(it), it)),
+        );
         measured.sort_by_key(|(distance, _)| (distance.is_none(), *distance));
         let texts = measured.iter().map(|(distance, agent)| match distance {
             Some(distance) => format!("{agent} ({} ms)", distance.as_millis()),
@@ -212,9 +216,10 @@ impl ProxyReporter {
         names_target: bool,
     ) {
         let (agent, target) = (&request.agent, &request.target);
-        let candidates = self
-            .router
-            .matching(choice, &request.dial_target(), &request.actor());
+        let candidates =
+            self.router
+                .balancer
+                .matching(choice, &request.dial_target(), &request.actor());
         let all = [&candidates.allowed[..], &candidates.standby[..]].concat();
         if all.is_empty() {
             // The following steps have the remedy.
@@ -256,7 +261,7 @@ impl ProxyReporter {
         }
         let mut by_condition: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for name in &all {
-            let condition = self.router.condition(name, &request.dial_target());
+            let condition = self.router.balancer.condition(name, &request.dial_target());
             by_condition
                 .entry(condition)
                 .or_default()

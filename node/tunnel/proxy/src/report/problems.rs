@@ -91,7 +91,7 @@ impl ProxyReporter {
         let faults = faults::find(&self.sites.now(), &self.ports.now());
         problems.extend(faults.iter().map(SiteFaults::problem));
         problems.extend(self.health_checks_problem());
-        problems.extend(slow_readers(&self.router.budget));
+        problems.extend(slow_readers(&self.router.opener.budget));
         problems.extend(dropped_log_lines());
         problems.extend(self.acme.problems());
         problems.extend(self.future_certificate(now));

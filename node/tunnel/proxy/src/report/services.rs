@@ -94,8 +94,8 @@ impl ProxyReporter {
 
     /// Warns if `target` fails its health check at `agent`, because the test dial can succeed nevertheless.
     pub(super) fn explain_check(&self, steps: &mut Steps, agent: &AgentRef, target: &DialTarget) {
-        if let Some(Destination::Agent(name)) = self.router.resolve(agent)
-            && self.router.reported_condition(&name, target) == Condition::FailsCheck
+        if let Some(Destination::Agent(name)) = self.router.access.resolve(agent)
+            && self.router.balancer.reported_condition(&name, target) == Condition::FailsCheck
         {
             let found = format!("{target} of {name} fails its health check");
             steps.add(

@@ -50,7 +50,7 @@ impl ProxyReporter {
         let order = query.sort.unwrap_or_default();
         let mut found = Vec::new();
         let (mut open, mut fitting) = (0, 0);
-        for mut page in self.router.streams.pages() {
+        for mut page in self.router.recorder.streams.pages() {
             page.retain(|(_, stream)| view.has_streams_of(&stream.request.principal));
             page.retain(|(_, stream)| selection == StreamSelection::All || !stream.is_from_peer());
             open += page.len();
@@ -98,7 +98,8 @@ impl ProxyReporter {
             StreamPath::Peer(peer) => ("peer", None, Some(peer.to_string())),
             StreamPath::Direct(_) => ("local", None, None),
         };
-        let [sent_bytes_per_second, received_bytes_per_second] = self.router.streams.rates(stream);
+        let [sent_bytes_per_second, received_bytes_per_second] =
+            self.router.recorder.streams.rates(stream);
         StreamReport {
             id,
             principal: request.principal.to_string(),

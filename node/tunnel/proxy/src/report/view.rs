@@ -45,7 +45,7 @@ impl ProxyReporter {
         let Ok(written) = agent.as_str().parse::<AgentRef>() else {
             return false;
         };
-        let destination = self.router.resolve(&written);
+        let destination = self.router.access.resolve(&written);
         destination.is_some_and(|it| {
             self.settings
                 .policy()
@@ -74,7 +74,7 @@ impl ProxyReporter {
     ) {
         let View::Own(user) = view else { return };
         let mut own: BTreeMap<u64, usize> = BTreeMap::new();
-        for (_, stream) in self.router.streams.pages().flatten() {
+        for (_, stream) in self.router.recorder.streams.pages().flatten() {
             if let StreamPath::Agent(connection) = &stream.path
                 && stream.request.principal == user.principal
             {

@@ -1,7 +1,7 @@
 //! Resolves the agent name of a dial, and checks that its principal may dial there.
 //!
-//! The router calls [`Router::check_access`] before it looks for any connection, and again for open streams after a
-//! reload. Only the settings decide here, so the answer does not reveal which agents are connected.
+//! The router calls [`AccessControl::check_access`] before it looks for any connection, and again for open streams
+//! after a reload. Only the settings decide here, so the answer does not reveal which agents are connected.
 //!
 //! At a proxy of the cluster `eu.example` that trusts the cluster `us.example`, names resolve like this:
 //!
@@ -11,15 +11,23 @@
 //! | `eu.example` | this proxy itself |
 //! | `us.example`, `a1.us.example` | the cluster `us.example`, which resolves the name again |
 
+mod renewal;
+
 use std::sync::Arc;
 
+use mesh_link::hooks::DialInfo;
+use mesh_proto::denials::Scope;
 use mesh_proto::diagnosis::Diagnosis;
 use mesh_proto::grant::{DialScope, MissingGrant, Policy};
 use mesh_proto::name::{AgentName, AgentRef, Cluster, NodeName};
 use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
 
-use super::{DialRequest, Refusal, Router};
+use super::{DialEntry, DialRequest, Refusal, SearchScope};
+use crate::context::environment::Environment;
+use crate::context::lifecycle::{Lifecycle, Phase};
+use crate::context::settings::ProxySettings;
+use crate::directory::AgentDirectory;
 
 /// The most grants for other sites and ports that a refusal suggests.
 const SUGGESTED_GRANTS_MAX: usize = 3;
@@ -76,7 +84,81 @@ impl Destination {
     }
 }
 
-impl Router {
+/// Decides whether a dial is allowed, and where its name leads.
+///
+/// It stores no decisions: each call reads the current settings, so the same checks serve new dials, open streams after
+/// a reload, and the reports that explain a refusal. [`Self::admit`] is the whole check of a new dial. It tests the
+/// phase of the proxy, then [the principal and its grants](Self::check_access), and last
+/// [the hooks](Self::authorize) of an embedding application.
+#[derive(Debug)]
+pub(crate) struct AccessControl {
+    env: Arc<Environment>,
+    settings: Arc<ProxySettings>,
+    lifecycle: Arc<Lifecycle>,
+    directory: Arc<AgentDirectory>,
+}
+
+impl AccessControl {
+    pub(super) fn new(
+        env: Arc<Environment>,
+        settings: Arc<ProxySettings>,
+        lifecycle: Arc<Lifecycle>,
+        directory: Arc<AgentDirectory>,
+    ) -> Self {
+        Self {
+            env,
+            settings,
+            lifecycle,
+            directory,
+        }
+    }
+
+    /// Decides whether this proxy makes a dial, and returns its destination.
+    pub(super) async fn admit(
+        &self,
+        request: &DialRequest,
+        scope: SearchScope,
+    ) -> Result<Destination, Refusal> {
+        // A draining proxy refuses new dials. It still serves those that peers forward (`SearchScope::Here`), because
+        // an agent may be connected only to this proxy.
+        if scope == SearchScope::Mesh && self.lifecycle.phase() == Phase::Draining {
+            let message = "this proxy is about to leave: try again, and the load balancer will choose another one";
+            return Err(Refusal::new(Reason::Draining, message));
+        }
+        // `closure` is set while this proxy admits no clients, because its copy of the shared config may be outdated.
+        // Two kinds of dials still pass: renewals of certificates, and dials from a peer, which has checked them
+        // against its own config.
+        if let Some(closure) = self.lifecycle.closure()
+            && !matches!(request.entry, DialEntry::Peer)
+            && !self.is_renewal(request)
+        {
+            return Err(Refusal::new(Reason::Draining, closure.to_string()));
+        }
+
+        let (destination, _) = self.check_access(request)?;
+        self.authorize(request).await?;
+        Ok(destination)
+    }
+
+    /// Lets the hooks of the embedding application authorize a dial.
+    pub(super) async fn authorize(&self, request: &DialRequest) -> Result<(), Refusal> {
+        let result = self
+            .env
+            .hooks
+            .authorize_by(request.protocol, || DialInfo {
+                agent: request.agent.clone(),
+                target: request.target.clone(),
+                principal: request.principal.clone(),
+            })
+            .await;
+        result.map_err(|why| Refusal::new(Reason::NotAllowed, why))
+    }
+
+    /// Returns the records of the deny list that an agent may read and add.
+    pub(crate) fn denial_scope(&self, agent: &AgentName) -> Scope {
+        self.settings.denial_scope(agent)
+    }
+
     /// Resolves a name. Returns `None` if it belongs neither to this cluster nor to a trusted one.
     ///
     /// A trusted cluster `lab.eu.example` has the same name as an agent `lab` of `eu.example`. The name then means the
@@ -212,7 +294,8 @@ impl Router {
         Ok((destination, rule))
     }
 
-    /// If the missing grant `ends_default`, it would close the other sites and ports, so their grants are suggested too.
+    /// If the missing grant `ends_default`, it would close the other sites and ports, so their grants are suggested
+    /// too.
     fn diagnose(&self, missing: &MissingGrant, ends_default: bool) -> Diagnosis {
         if !ends_default {
             return missing.diagnosis();

@@ -1,4 +1,4 @@
-//! Lets an application that embeds the proxy *dial*: open a stream to a target behind an agent.
+//! Lets an application that embeds the proxy dial the targets behind an agent.
 //!
 //! The application gets a [`Dialer`] for one agent from its proxy. Each call builds a [`DialRequest`] and passes it to
 //! the router, so it has the same checks, search and log line as the dial of any other client.
@@ -11,7 +11,6 @@ use mesh_link::renewal;
 use mesh_proto::name::AgentRef;
 use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
-use mesh_proto::silence::LOOK_INTERVAL;
 use mesh_proto::target::Target;
 
 use super::stream::Stream;
@@ -88,32 +87,11 @@ impl Dialer {
         // The *signer*, the agent that renews certificates, recognizes a proxy by the principal `ingress:embedded`.
         // That is also the default principal of a `Dialer`. Without this check, a client whose dials the application
         // relays could pose as a proxy.
-        if renewal::is_proxy(&self.principal) && self.router.is_renewal(&request) {
+        if renewal::is_proxy(&self.principal) && self.router.access.is_renewal(&request) {
             let why = "only the proxy itself may dial the signer as ingress:embedded; dial on behalf of a user or an agent";
             return Err(request.error(Reason::NotAllowed, why).into_public());
         }
         let dialled = self.router.dial(&request, SearchScope::Mesh, None).await;
         dialled.map_err(FailedDial::into_public)
-    }
-}
-
-impl Router {
-    /// Waits until `agent` is reachable: it has a responsive connection to this proxy or to a peer. Completes at once
-    /// if `agent` names this cluster itself, which needs no connection.
-    ///
-    /// It polls, because each event of the directory would wake the waiters of all agents.
-    ///
-    /// The embedding application calls this through its proxy, to wait for an agent before it dials.
-    pub(crate) async fn wait_for(&self, agent: &AgentRef) {
-        let is_reachable = |name| {
-            let hops = self.hops(&name, SearchScope::Mesh, None);
-            hops.iter().any(|hop| !hop.is_silent(&name))
-        };
-        while !self
-            .resolve(agent)
-            .is_some_and(|destination| destination.name().is_none_or(is_reachable))
-        {
-            tokio::time::sleep(LOOK_INTERVAL).await;
-        }
     }
 }

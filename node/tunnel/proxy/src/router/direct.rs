@@ -1,11 +1,10 @@
 //! Dials that this proxy makes itself, so that services next to a proxy need no agent.
 //!
 //! A client requests one by giving the name of the cluster as the agent. After the router has checked the client's
-//! permission, it calls [`Router::connect_directly`] or, for UDP, [`Router::connect_flow_directly`]. They use
+//! permission, it calls [`DirectConnector::connect`] or, for UDP, [`DirectConnector::connect_flow`]. They use
 //! [`Targets`], as an agent does, which resolves the target and connects only to allowed addresses. The allow list is
 //! `proxy.allow` or, for a dial from another cluster, the `allow` of that cluster's `[[trust]]`.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 
 use mesh_link::flow::FlowEnd as _;
@@ -19,15 +18,36 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::time::Instant;
 
 use super::flow::DialledFlow;
-use super::record::record_end;
+use super::record::DialRecorder;
 use super::stream::open::StreamPath;
 use super::stream::{DirectStream, Stream};
-use super::{DialRequest, Environment, Refusal, Router, StreamRoute};
-use crate::context::metrics::Path;
+use super::{DialRequest, Refusal, StreamRoute};
+use crate::context::environment::Environment;
+use crate::context::settings::ProxySettings;
 
-impl Router {
+/// Connects to the targets of this proxy. It checks the allow list, and leaves the grants to its caller.
+#[derive(Debug)]
+pub(super) struct DirectConnector {
+    env: Arc<Environment>,
+    settings: Arc<ProxySettings>,
+    recorder: Arc<DialRecorder>,
+}
+
+impl DirectConnector {
+    pub(super) fn new(
+        env: Arc<Environment>,
+        settings: Arc<ProxySettings>,
+        recorder: Arc<DialRecorder>,
+    ) -> Self {
+        Self {
+            env,
+            settings,
+            recorder,
+        }
+    }
+
     /// Connects to the target of `request`, and sends `header` first, which is a PROXY protocol header or empty.
-    pub(super) async fn connect_directly(
+    pub(super) async fn connect(
         &self,
         request: &DialRequest,
         header: &[u8],
@@ -53,12 +73,13 @@ impl Router {
             );
             Refusal::new(Reason::Lost, message)
         })?;
-        self.add_direct(request, &meter, peer);
+        self.recorder
+            .track(request, StreamPath::Direct(peer), &meter, None, ());
         Ok(Stream::Direct(stream))
     }
 
     /// Connects a UDP socket to the target of `request`, and sends the `first` packet.
-    pub(super) async fn connect_flow_directly(
+    pub(super) async fn connect_flow(
         &self,
         request: &DialRequest,
         first: Option<&[u8]>,
@@ -73,7 +94,8 @@ impl Router {
         if let Some(first) = first {
             end.send(first);
         }
-        self.add_direct(request, &meter, None);
+        self.recorder
+            .track(request, StreamPath::Direct(None), &meter, None, ());
         Ok(DialledFlow {
             route: StreamRoute::default(),
             direct: Some(end.addresses()),
@@ -84,28 +106,12 @@ impl Router {
 
     /// Calls `check` with the targets of this proxy that `principal` may reach now. After a reload, open streams and
     /// flows are checked again in this way.
-    pub(super) fn check_direct(
+    pub(super) fn check(
         &self,
         principal: &Principal,
         check: impl FnOnce(&Targets<'_>) -> Result<(), String>,
     ) -> Result<(), String> {
         check(&self.direct_rules(principal).targets(&self.env))
-    }
-
-    /// Lists a stream among the open ones until it ends, and logs it then. `peer` is the address of a TCP target.
-    fn add_direct(
-        &self,
-        request: &DialRequest,
-        meter: &Arc<StreamMeter>,
-        peer: Option<SocketAddr>,
-    ) {
-        let open = self
-            .streams
-            .add(request, StreamPath::Direct(peer), meter, None);
-        let lifecycle = self.lifecycle.clone();
-        meter.on_end(Box::new(move |totals| {
-            record_end(&open, Path::Local, totals, &lifecycle);
-        }));
     }
 
     /// Returns `proxy.allow` or, for another cluster, the `allow` of its `[[trust]]`.

@@ -1,4 +1,4 @@
-//! The optional fields of a *dial* (a request for a stream) that travel to the next node in its [`Dial`] frame.
+//! The optional fields of a dial that travel to the next node in its [`Dial`] frame.
 //!
 //! [`DialExtensions::write`] runs when this proxy passes a dial on, and [`DialExtensions::read`] when it receives one.
 //! Not every node may see or set every field, so both depend on the kind of [`Neighbour`]. Both conversions are here,

@@ -5,10 +5,11 @@
 //! UDP flow loses its source port, a resumable stream starts its timeout, and an HTTP request is repeated. So a stream
 //! leaves only when the agent has just answered on another hop, or another agent that can take over has.
 //!
-//! The task that forwards the flow, stream or request awaits [`Router::superseded`] meanwhile, and gives up the path
+//! The task that forwards the flow, stream or request awaits [`Failover::superseded`] meanwhile, and gives up the path
 //! when that completes.
 
 use std::future::{pending, ready};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
@@ -20,9 +21,10 @@ use mesh_proto::silence::LOOK_INTERVAL;
 use mesh_proto::target::IpProtocol;
 use tokio::time::{sleep, timeout};
 
-use crate::router::balance::candidates::Condition;
-use crate::router::search::hop::NextHop;
-use crate::router::{DialRequest, FailedDial, Router, SearchScope, StreamRoute};
+use super::balance::Balancer;
+use super::hop::find::HopFinder;
+use super::{Condition, DialRequest, FailedDial, NextHop, SearchScope, StreamRoute};
+use crate::directory::AgentDirectory;
 
 const LOG_TARGET: &str = "node::proxy::router";
 
@@ -32,7 +34,27 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The most agents that are probed besides the silent one.
 const OTHER_AGENTS_MAX: usize = 3;
 
-impl Router {
+/// Looks for a better path for open streams whose hop is silent.
+#[derive(Debug)]
+pub(super) struct Failover {
+    directory: Arc<AgentDirectory>,
+    finder: Arc<HopFinder>,
+    balancer: Arc<Balancer>,
+}
+
+impl Failover {
+    pub(super) fn new(
+        directory: Arc<AgentDirectory>,
+        finder: Arc<HopFinder>,
+        balancer: Arc<Balancer>,
+    ) -> Self {
+        Self {
+            directory,
+            finder,
+            balancer,
+        }
+    }
+
     /// Completes when `route` is silent and a new dial of `request` would find a better one.
     ///
     /// `others` selects the agents that may take over, if the site or port has several. The result shows which agent
@@ -42,7 +64,7 @@ impl Router {
     /// - `Some`: one of `others`. The value is the error to record for the attempt at the silent agent.
     ///
     /// Never completes for a route without a hop.
-    pub(crate) async fn superseded(
+    pub(super) async fn superseded(
         &self,
         route: &StreamRoute,
         request: &DialRequest,
@@ -95,11 +117,11 @@ impl Router {
         let mut agents = vec![agent.clone()];
         if let Some(choice) = others.filter(|choice| choice.only_agent().is_none()) {
             let target = request.dial_target();
-            let matching = self.matching(choice, &target, &request.actor());
+            let matching = self.balancer.matching(choice, &target, &request.actor());
             // Conditions are ordered from the best to the worst. This excludes the agents that are unreachable or lack
             // the service.
             let is_reachable = |other: &&NodeName| {
-                self.reported_condition(other, &target) < Condition::Unreachable
+                self.balancer.reported_condition(other, &target) < Condition::Unreachable
             };
             let reachable = matching
                 .allowed
@@ -116,8 +138,12 @@ impl Router {
 
         let answers = FuturesUnordered::new();
         for agent in agents {
-            for hop in self.usable_hops(&agent, request, scope) {
-                answers.push(self.probe(hop, agent.clone(), request));
+            for hop in self.finder.usable_hops(&agent, request, scope) {
+                let agent = agent.clone();
+                answers.push(async move {
+                    let has_answered = self.finder.answers_on(&hop, &agent, request).await;
+                    has_answered.then_some(agent)
+                });
             }
         }
         let mut answers = answers.filter_map(ready);
@@ -127,52 +153,4 @@ impl Router {
         }
         answering
     }
-
-    /// Returns `agent` if it answers on `hop`.
-    async fn probe(
-        &self,
-        hop: NextHop,
-        agent: AgentName,
-        request: &DialRequest,
-    ) -> Option<AgentName> {
-        let answers = match &hop {
-            NextHop::Agent(connection) => connection.quic.answers().await,
-            NextHop::Peer(link) => {
-                self.answers_at(link, &agent, instance(&agent, request))
-                    .await
-            }
-        };
-        answers.then_some(agent)
-    }
-
-    /// Returns the hops that are not silent, and lead to a process that can serve `request`.
-    ///
-    /// The search of a new dial also uses this, to wait for a hop.
-    pub(in crate::router) fn usable_hops(
-        &self,
-        agent: &AgentName,
-        request: &DialRequest,
-        scope: SearchScope,
-    ) -> Vec<NextHop> {
-        let mut hops = self.hops(agent, scope, Some(&request.target));
-        hops.retain(|hop| !hop.is_silent(agent));
-        if let Some(instance) = instance(agent, request) {
-            let at_peers = self.directory.routes_of(agent).instances(agent);
-            hops.retain(|hop| match hop {
-                NextHop::Agent(connection) => connection.instance == instance,
-                NextHop::Peer(link) => at_peers.contains(&(link.name.clone(), instance)),
-            });
-        }
-        hops
-    }
-}
-
-/// For a resumable stream, returns the agent process that holds it, which alone can serve `request`. Returns `None` for
-/// an agent of another cluster, because only that cluster knows the processes.
-fn instance(agent: &AgentName, request: &DialRequest) -> Option<[u8; 16]> {
-    request
-        .resumption
-        .as_ref()
-        .filter(|_| !agent.is_cluster())?
-        .instance()
 }

@@ -1,9 +1,8 @@
-//! Dials of UDP flows. A *flow* is the exchange of packets between one client and one UDP target.
+//! The result of a dial for UDP. A *flow* is the exchange of packets between one client and one UDP target.
 //!
-//! To *dial* a flow is to request it from the router, with [`Router::dial_flow`]. The result is a [`FlowEnd`], which
-//! sends and receives packets. If an agent serves the target, the router dials a QUIC stream as it does for TCP, with
-//! the same checks and the same search for the agent, and wraps that stream. If this proxy reaches the target itself,
-//! the end is a UDP socket.
+//! A [`DialledFlow`] has a [`FlowEnd`], which sends and receives packets. If an agent serves the target, the router
+//! dials a QUIC stream as it does for TCP, with the same checks and the same search for the agent, and wraps that
+//! stream. If this proxy reaches the target itself, the end is a UDP socket.
 //!
 //! UDP has no handshake, so a dial succeeds even if the target is down. [`verdict`] detects that from the flow itself.
 
@@ -14,16 +13,10 @@ use std::sync::Arc;
 use mesh_config::Backend;
 use mesh_link::flow::{self, FlowAddresses, FlowEnd, FlowError};
 use mesh_link::observe::metrics::StreamMeter;
-use mesh_proto::refusal::Reason;
 use mesh_proto::target::DialTarget;
-use tokio::time::Instant;
 
-use super::stream::Stream;
-use super::{
-    Destination, DialRequest, FailedDial, FlowVerdict, LoadGuard, Router, SearchScope, StreamRoute,
-    on_verdict,
-};
-use crate::context::metrics::Path;
+use super::failover::Failover;
+use super::{DialRequest, FlowVerdict, LoadGuard, SearchScope, StreamRoute, on_verdict};
 
 const LOG_TARGET: &str = "node::proxy::router::flow";
 
@@ -43,13 +36,13 @@ impl DialledFlow {
     /// new flow, which takes that path.
     pub(super) fn movable(
         mut self,
-        router: Arc<Router>,
+        failover: Arc<Failover>,
         request: DialRequest,
         backend: Backend,
     ) -> Self {
         let route = std::mem::take(&mut self.route);
         self.end = flow::until(self.end, async move {
-            router
+            failover
                 .superseded(&route, &request, SearchScope::Mesh, Some(backend.choice()))
                 .await;
         });
@@ -77,45 +70,5 @@ impl DialledFlow {
             });
         }
         self
-    }
-}
-
-impl Router {
-    /// Like [`Self::dial`], for a request of UDP. Sends the `first` packet.
-    pub(crate) async fn dial_flow(
-        &self,
-        request: &DialRequest,
-        scope: SearchScope,
-        first: Option<&[u8]>,
-    ) -> Result<DialledFlow, FailedDial> {
-        // For a target of this proxy, `dial` would connect a TCP socket, so its steps are repeated here for UDP.
-        if self.resolve(&request.agent) == Some(Destination::Here) {
-            let started = Instant::now();
-            let (path, result) = match self.admit(request, scope).await {
-                Ok(_) => (
-                    Path::Local,
-                    self.connect_flow_directly(request, first).await,
-                ),
-                Err(refusal) => (Path::None, Err(refusal)),
-            };
-            return self.record(request, path, started, result);
-        }
-
-        let stream = self
-            .dial(request, scope, Some(flow::early_bytes(first)))
-            .await?;
-        let route = self.route_of(request, &stream);
-        match stream {
-            Stream::Tunnel(stream) => Ok(DialledFlow {
-                meter: stream.meter().clone(),
-                end: flow::over(stream),
-                direct: None,
-                route,
-            }),
-            // This is not expected, because targets of this proxy were handled above.
-            Stream::Direct(_) => {
-                Err(request.error(Reason::Internal, "a flow has reached a TCP socket"))
-            }
-        }
     }
 }

@@ -1,19 +1,17 @@
 //! Streams that users, agents and other proxies open to this proxy: their request and the answer.
 //!
 //! Each such QUIC stream begins with one frame, the request, and gets one [`Answer`]. The code that serves the
-//! connection passes the stream to [`Router::accept`], which returns the request and an [`InboundStream`] to answer it.
+//! connection passes the stream to [`InboundStream::accept`], which returns the request and the means to answer it.
 //!
-//! The usual request is a *dial*, which asks for a path to a target behind an agent. [`InboundStream::dial`] finds the
-//! path through the router, answers, and forwards data until the end. A dial requests one of three things:
+//! The usual request is a dial. [`InboundStream::dial`] passes it to the router, answers, and forwards data until the
+//! end. A dial requests one of three things:
 //!
 //! - a new TCP stream;
 //! - a *flow*, which carries UDP packets;
 //! - to *resume* a stream, that is, to give a new path to a resumable stream that has lost its old one.
 //!
-//! When a proxy refuses a request to resume, it sends the agent a [`notice`], so that the agent stops waiting for the
-//! client. A *peer* is another proxy of this cluster.
-
-pub(super) mod notice;
+//! When a proxy refuses a request to resume, it sends the agent a [notice](super::notice), so that the agent stops
+//! waiting for the client. A *peer* is another proxy of this cluster.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -32,7 +30,6 @@ use mesh_link::quic::{RecvStream, SendStream, TunnelRecv, TunnelSend, TunnelStre
 use mesh_proto::actor::Actor;
 use mesh_proto::close::ResetCode;
 use mesh_proto::denials::Scope;
-use mesh_proto::name::AgentName;
 use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
 use mesh_proto::target::IpProtocol;
@@ -41,7 +38,7 @@ use mesh_proto::wire::{Answer, Dial, DialKind, Frame, Open, Opened, Refused, Res
 use super::extensions::{DialExtensions, Neighbour};
 use super::stream::Stream;
 use super::{DialEntry, DialRequest, FailedDial, Router, SearchScope};
-use crate::context::lifecycle::Phase;
+use crate::context::lifecycle::{Lifecycle, Phase};
 
 const LOG_TARGET: &str = "node::proxy::inbound";
 
@@ -64,34 +61,29 @@ pub(crate) struct InboundStream<'a> {
     pub(crate) is_from_other_cluster: bool,
 }
 
-impl Router {
-    /// Returns the records of the deny list that an agent may read and add.
-    pub(crate) fn denial_scope(&self, agent: &AgentName) -> Scope {
-        self.settings.denial_scope(agent)
-    }
-
+impl<'a> InboundStream<'a> {
     /// Reads the request on a stream that `who` has opened. Returns `None` after it has refused or reset the stream.
     pub(crate) async fn accept(
-        &self,
+        router: &'a Router,
         who: String,
         send: SendStream,
         recv: RecvStream,
-    ) -> Option<(InboundStream<'_>, Open)> {
-        let (mut inbound, open) = self.accept_frame::<Open>(who, send, recv).await?;
+    ) -> Option<(Self, Open)> {
+        let (mut inbound, open) = Self::accept_frame::<Open>(router, who, send, recv).await?;
         inbound.kind = open.dial_kind();
         Some((inbound, open))
     }
 
     /// Like [`Self::accept`], for any set of first frames: peers have further ones. If the frame contains an
-    /// [`Open`], the caller must set [`InboundStream::kind`].
+    /// [`Open`], the caller must set [`Self::kind`].
     pub(crate) async fn accept_frame<F: Frame>(
-        &self,
+        router: &'a Router,
         who: String,
         mut send: SendStream,
         mut recv: RecvStream,
-    ) -> Option<(InboundStream<'_>, F)> {
-        let meter = StreamMeter::open(&self.env.node_metrics);
-        let timeout = self.settings.handshake_timeout();
+    ) -> Option<(Self, F)> {
+        let meter = StreamMeter::open(&router.env.node_metrics);
+        let timeout = router.settings.handshake_timeout();
         let mut reader = FrameReader::default();
         let read = tokio::time::timeout(timeout, reader.next::<F>(&mut recv)).await;
         let request = match read {
@@ -117,8 +109,8 @@ impl Router {
             Err(_) => Err((Reason::Timeout, "no request arrived on the stream".into())),
         };
 
-        let inbound = InboundStream {
-            router: self,
+        let inbound = Self {
+            router,
             send,
             recv,
             meter,
@@ -132,9 +124,7 @@ impl Router {
         }
         None
     }
-}
 
-impl InboundStream<'_> {
     /// Refuses the request with a reason.
     pub(crate) fn refuse(self, reason: Reason, message: &str) -> impl Future<Output = ()> {
         self.refuse_with(Refused::new(reason, message))
@@ -160,6 +150,7 @@ impl InboundStream<'_> {
         self.refuse(Reason::NotAllowed, message).await;
         if let DialKind::Resume(refused) = kind {
             router
+                .notifier
                 .notify_refusal(
                     *refused,
                     dial.agent,
@@ -188,7 +179,10 @@ impl InboundStream<'_> {
         // needs the result to stop repeating the notice.
         let reveals_result =
             scope == SearchScope::Here && !matches!(principal, Principal::Cluster(_));
-        let notice = router.notify_refusal(refused, dial.agent, dial.target, principal, scope);
+        let notice =
+            router
+                .notifier
+                .notify_refusal(refused, dial.agent, dial.target, principal, scope);
         if reveals_result {
             let reason = notice.await;
             self.refuse(reason, message).await;
@@ -278,7 +272,7 @@ impl InboundStream<'_> {
         let mut send = TunnelSend::new(send, meter.clone());
         if request.protocol == IpProtocol::Udp {
             // Boxed, so that streams do not pay for its state.
-            return Box::pin(router.serve_flow(&request, scope, send, recv)).await;
+            return Box::pin(serve_flow(router, &request, scope, send, recv)).await;
         }
 
         // The dial ends if the client cancels the stream. Its payload is not read yet, because users repeat a
@@ -313,25 +307,29 @@ impl InboundStream<'_> {
 
                 // If either of the two streams stalls, it counts against the same client.
                 meter.share_client_of(tunnel.meter());
-                let recv = TunnelRecv::new(recv, meter, &router.budget);
+                let recv = TunnelRecv::new(recv, meter, &router.opener.budget);
                 let client = TunnelStream::of(send, recv);
                 let route = is_resumable.then(|| router.route_of(&request, &tunnel));
-                let revoked = pin!(router.stream_revoked(&request, &tunnel));
+                let revoked = pin!(router.revoker.stream_revoked(&request, &tunnel));
                 // Any stream ends early if a reload revokes its permission (`revoked`). In addition:
                 // - A resumable stream leaves this path if it stops answering and a better one exists (`superseded`).
                 // - The stream of a site's visitor ends if it must make room for a visitor at another address
                 //   (`displaced`).
                 let forwarded = match (tunnel, route) {
                     (Stream::Tunnel(tunnel), Some(route)) => {
-                        let superseded =
-                            Box::pin(router.superseded(&route, &request, scope, None).map(drop));
+                        let superseded = Box::pin(
+                            router
+                                .failover
+                                .superseded(&route, &request, scope, None)
+                                .map(drop),
+                        );
                         forward::resumable::pass(client, tunnel, when_woken(superseded), revoked)
                             .await
                     }
                     (Stream::Tunnel(tunnel), None) => tokio::select! {
                         biased;
                         () = revoked => return,
-                        () = router.displaced(&request) => return,
+                        () = router.opener.room.displaced(&request) => return,
                         forwarded = forward::tunnels(client, tunnel) => forwarded,
                     },
                     (Stream::Direct(socket), _) => tokio::select! {
@@ -345,7 +343,7 @@ impl InboundStream<'_> {
                 }
             }
             Err(error) => {
-                let mut refused = router.refusal_of(&error);
+                let mut refused = refusal_of(&error, &router.lifecycle);
                 if request.resume().is_some() {
                     refused = refused.understood();
                 }
@@ -362,7 +360,7 @@ impl InboundStream<'_> {
                 if let (Some(&refused), Reason::NotAllowed) = (request.resume(), error.reason) {
                     drop((send, recv, meter));
                     let (agent, target) = (error.agent, error.target);
-                    Box::pin(router.notify_refusal(
+                    Box::pin(router.notifier.notify_refusal(
                         refused,
                         agent,
                         target,
@@ -376,76 +374,77 @@ impl InboundStream<'_> {
     }
 }
 
-impl Router {
-    /// Dials a flow, and relays its packets until it ends.
-    async fn serve_flow(
-        &self,
-        request: &DialRequest,
-        scope: SearchScope,
-        mut send: TunnelSend,
-        mut recv: RecvStream,
-    ) {
-        let node = format!("the proxy {}", self.settings.name);
-        let dialled = match flow::admit(&mut send, node) {
-            Ok(()) => tokio::select! {
-                biased;
-                dialled = Box::pin(self.dial_flow(request, scope, None)) => dialled.map_err(|error| self.refusal_of(&error)),
-                () = send.stopped() => return,
-            },
-            Err(refused) => Err(refused),
+/// Dials a flow, and relays its packets until it ends.
+async fn serve_flow(
+    router: &Router,
+    request: &DialRequest,
+    scope: SearchScope,
+    mut send: TunnelSend,
+    mut recv: RecvStream,
+) {
+    let node = format!("the proxy {}", router.settings.name);
+    let dialled = match flow::admit(&mut send, node) {
+        Ok(()) => tokio::select! {
+            biased;
+            dialled = Box::pin(router.dial_flow(request, scope, None)) => dialled.map_err(|error| refusal_of(&error, &router.lifecycle)),
+            () = send.stopped() => return,
+        },
+        Err(refused) => Err(refused),
+    };
+    let target = match dialled {
+        Ok(target) => target,
+        Err(refused) => return refuse(&mut send, &mut recv, refused.understood()).await,
+    };
+
+    // Between proxies, packets travel in the stream, and not in QUIC datagrams.
+    let opened =
+        if scope == SearchScope::Mesh && !matches!(request.principal, Principal::Cluster(_)) {
+            flow::opened(&mut send)
+        } else {
+            Opened::default()
         };
-        let target = match dialled {
-            Ok(target) => target,
-            Err(refused) => return refuse(&mut send, &mut recv, refused.understood()).await,
-        };
+    if answer(&mut send, &Answer::Opened(opened)).await {
+        let meter = send.meter().clone();
+        meter.share_client_of(&target.meter);
+        let client = flow::over(TunnelStream::of(
+            send,
+            TunnelRecv::new(recv, meter, &router.opener.budget),
+        ));
 
-        // Between proxies, packets travel in the stream, and not in QUIC datagrams.
-        let opened =
-            if scope == SearchScope::Mesh && !matches!(request.principal, Principal::Cluster(_)) {
-                flow::opened(&mut send)
-            } else {
-                Opened::default()
-            };
-        if answer(&mut send, &Answer::Opened(opened)).await {
-            let meter = send.meter().clone();
-            meter.share_client_of(&target.meter);
-            let client = flow::over(TunnelStream::of(
-                send,
-                TunnelRecv::new(recv, meter, &self.budget),
-            ));
-
-            // The flow ends early in these cases:
-            // - A reload revokes its permission (`revoked`).
-            // - Its path stops answering, and a better one exists (`superseded`).
-            // - This is the only proxy, and the flow would delay its restart (`cut_flows`).
-            // - The proxy drains, and the flow is quiet (`leaving`).
-            let leaving = pin!(self.lifecycle.wait_for(|phase| phase == Phase::Draining));
-            let route = target.route;
-            let revoked = self.flow_revoked(request, target.direct, || Ok(()));
-            let target = flow::until(target.end, revoked);
-            let target = flow::until(target, async {
-                let superseded = self.superseded(&route, request, scope, None);
-                self.lifecycle
-                    .cut_flows
-                    .run_until_cancelled(superseded)
-                    .await;
-            });
-            flow::pass(client, target, &self.env.node_metrics.flows, leaving).await;
-        }
+        // The flow ends early in these cases:
+        // - A reload revokes its permission (`revoked`).
+        // - Its path stops answering, and a better one exists (`superseded`).
+        // - This is the only proxy, and the flow would delay its restart (`cut_flows`).
+        // - The proxy drains, and the flow is quiet (`leaving`).
+        let leaving = pin!(router.lifecycle.wait_for(|phase| phase == Phase::Draining));
+        let route = target.route;
+        let revoked = router
+            .revoker
+            .flow_revoked(request, target.direct, || Ok(()));
+        let target = flow::until(target.end, revoked);
+        let target = flow::until(target, async {
+            let superseded = router.failover.superseded(&route, request, scope, None);
+            router
+                .lifecycle
+                .cut_flows
+                .run_until_cancelled(superseded)
+                .await;
+        });
+        flow::pass(client, target, &router.env.node_metrics.flows, leaving).await;
     }
+}
 
-    /// Converts the error of a dial into the answer for the node that has requested it.
-    fn refusal_of(&self, error: &FailedDial) -> Refused {
-        let mut refused = Refused::of(error.reason, &error.diagnosis);
-        if error.by_other_cluster {
-            refused = refused.by_other_cluster();
-        }
-        if error.is_for_everyone {
-            refused = refused.for_everyone();
-        }
-        if self.lifecycle.phase() == Phase::Draining {
-            refused = refused.by_leaving_proxy();
-        }
-        refused
+/// Converts the error of a dial into the answer for the node that has requested it.
+fn refusal_of(error: &FailedDial, lifecycle: &Lifecycle) -> Refused {
+    let mut refused = Refused::of(error.reason, &error.diagnosis);
+    if error.by_other_cluster {
+        refused = refused.by_other_cluster();
     }
+    if error.is_for_everyone {
+        refused = refused.for_everyone();
+    }
+    if lifecycle.phase() == Phase::Draining {
+        refused = refused.by_leaving_proxy();
+    }
+    refused
 }

@@ -3,7 +3,7 @@
 //! When a resumable stream loses its path, the agent keeps the connection to the target open, and waits for the client
 //! to resume the stream. If a proxy refuses that request, for example because the user has lost the grant, the agent
 //! would wait until its timeout. The proxy therefore sends it a *notice*, which travels like a dial.
-//! [`InboundStream`](super::InboundStream) calls [`Router::notify_refusal`] for its own refusals, and to pass on the
+//! [`InboundStream`](super::InboundStream) calls [`Notifier::notify_refusal`] for its own refusals, and to pass on the
 //! notices of other proxies.
 //!
 //! A notice needs no grant, because it opens no stream, and affects only a stream of the principal that was refused. It
@@ -20,8 +20,11 @@ use mesh_proto::target::Target;
 use mesh_proto::wire::Resume;
 use tokio::sync::Semaphore;
 
-use crate::context::lifecycle::Phase;
-use crate::router::{Destination, DialRequest, Router, SearchScope};
+use super::access::AccessControl;
+use super::record::trace::Traces;
+use super::search::Searcher;
+use super::{Destination, DialRequest, SearchScope};
+use crate::context::lifecycle::{Lifecycle, Phase};
 
 /// The most notices that wait or are on their way. Further ones are dropped, and their streams end at their timeout.
 const PENDING_MAX: usize = 4096;
@@ -35,23 +38,36 @@ const DEADLINE: Duration = Duration::from_secs(3);
 /// The pauses before the user's proxy repeats a notice. After a restart, the user may connect earlier than the agent.
 const PAUSES_SECS: [u64; 6] = [1, 2, 4, 8, 16, 32];
 
-/// The permits for [`PENDING_MAX`] and [`SENDING_MAX`], which all notices of a proxy share.
+/// Sends the notices of a proxy, within limits that they all share.
 #[derive(Debug)]
-pub(in crate::router) struct NoticeLimits {
+pub(super) struct Notifier {
+    lifecycle: Arc<Lifecycle>,
+    access: Arc<AccessControl>,
+    searcher: Arc<Searcher>,
+    traces: Arc<Traces>,
+    /// The permits for [`PENDING_MAX`].
     pending: Semaphore,
+    /// The permits for [`SENDING_MAX`].
     sending: Semaphore,
 }
 
-impl NoticeLimits {
-    pub(in crate::router) fn new() -> Self {
+impl Notifier {
+    pub(super) fn new(
+        lifecycle: Arc<Lifecycle>,
+        access: Arc<AccessControl>,
+        searcher: Arc<Searcher>,
+        traces: Arc<Traces>,
+    ) -> Self {
         Self {
+            lifecycle,
+            access,
+            searcher,
+            traces,
             pending: Semaphore::new(PENDING_MAX),
             sending: Semaphore::new(SENDING_MAX),
         }
     }
-}
 
-impl Router {
     /// Notifies `agent` that `principal` may not resume a stream to `target`. `refused` is the request to resume.
     ///
     /// A notice opens no stream, so its answer is always a refusal. This returns the reason of the last one:
@@ -61,7 +77,7 @@ impl Router {
     /// | `bad_target` | the notice has arrived |
     /// | `no_agent` | the agent was not found, or this proxy has dropped the notice |
     /// | any other | the notice has failed as a dial would |
-    pub(in crate::router) async fn notify_refusal(
+    pub(super) async fn notify_refusal(
         &self,
         refused: Resume,
         agent: AgentRef,
@@ -69,12 +85,12 @@ impl Router {
         principal: Principal,
         scope: SearchScope,
     ) -> Reason {
-        let name = match (self.resolve(&agent), &principal) {
+        let name = match (self.access.resolve(&agent), &principal) {
             // Nothing passes from one cluster to a third one.
             (Some(Destination::Cluster(_)), Principal::Cluster(_)) | (None, _) => None,
             (Some(destination), _) => destination.name(),
         };
-        let (Some(name), Ok(_pending)) = (name, self.notices.pending.try_acquire()) else {
+        let (Some(name), Ok(_pending)) = (name, self.pending.try_acquire()) else {
             return Reason::NoAgent;
         };
 
@@ -109,9 +125,9 @@ impl Router {
         request: &DialRequest,
         scope: SearchScope,
     ) -> Reason {
-        let _sending = self.notices.sending.acquire().await;
+        let _sending = self.sending.acquire().await;
         let mut early = EarlyBytes::default();
-        let (_, answer) = Box::pin(self.search(name, request, scope, &mut early)).await;
+        let (_, answer) = Box::pin(self.searcher.search(name, request, scope, &mut early)).await;
         // Every node answers a notice with a refusal.
         answer
             .err()

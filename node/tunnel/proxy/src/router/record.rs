@@ -1,12 +1,8 @@
 //! Counts dials, and writes them to the access log.
 //!
-//! A *dial* is a request for a stream to a target through an agent. Its [`Path`] shows whether this proxy served it
-//! itself, forwarded it to a peer, or refused it before it had a route.
-//!
-//! The router passes the result of each dial to [`Router::record`]. A refused dial is logged at once. A successful one
-//! is logged by [`record_end`] when its stream ends, so that the line has its duration and its bytes. A *probe*, a dial
-//! that only tests the path, is logged but not counted. A request to *resume* is a dial that continues a stream whose
-//! connection was lost.
+//! The [`Path`] of a dial shows whether this proxy served it itself, forwarded it to a peer, or refused it before it
+//! had a route. A *probe*, a dial that only tests the path, is logged but not counted. A request to *resume* is a dial
+//! that continues a stream whose connection was lost.
 //!
 //! - [`refusals`] remembers the recent refusals, for the admin API.
 //! - [`journal`] records the hops that one dial has tried, for `mesh explain`.
@@ -16,19 +12,81 @@ pub(super) mod journal;
 pub(crate) mod refusals;
 pub(super) mod trace;
 
+use std::sync::Arc;
+
 use mesh_io::clock::whole_ms;
-use mesh_link::observe::metrics::StreamTotals;
+use mesh_io::slots::Slot;
+use mesh_link::observe::metrics::{StreamMeter, StreamTotals};
 use mesh_proto::name::Cluster;
 use mesh_proto::refusal::Reason;
 use tokio::time::Instant;
 
-use super::stream::open::StreamGuard;
-use super::{DialRequest, FailedDial, Refusal, Router};
+use self::refusals::Refusals;
+use super::access::AccessControl;
+use super::stream::open::{StreamGuard, StreamPath, Streams};
+use super::{DialRequest, FailedDial, Refusal};
 use crate::access_log::FullName;
+use crate::context::environment::Environment;
 use crate::context::lifecycle::Lifecycle;
 use crate::context::metrics::Path;
+use crate::context::settings::ProxySettings;
 
-impl Router {
+/// Counts and logs the dials of a proxy, and lists the open and the refused ones.
+///
+/// Each dial gets one line in the access log. The router passes its result to [`Self::record`], which logs a refusal at
+/// once. The code that opens a stream has called [`Self::track`] before, which logs the dial when the stream ends, so
+/// that the line has its duration and its bytes.
+#[derive(Debug)]
+pub(crate) struct DialRecorder {
+    env: Arc<Environment>,
+    settings: Arc<ProxySettings>,
+    lifecycle: Arc<Lifecycle>,
+    access: Arc<AccessControl>,
+    refusals: Arc<Refusals>,
+    pub(crate) streams: Arc<Streams>,
+}
+
+impl DialRecorder {
+    pub(super) fn new(
+        env: Arc<Environment>,
+        settings: Arc<ProxySettings>,
+        lifecycle: Arc<Lifecycle>,
+        access: Arc<AccessControl>,
+        refusals: Arc<Refusals>,
+    ) -> Self {
+        let streams = Streams::new(
+            env.metrics.traffic.clone(),
+            settings.cluster.clone(),
+            lifecycle.gate.clone(),
+        );
+        Self {
+            env,
+            settings,
+            lifecycle,
+            access,
+            refusals,
+            streams,
+        }
+    }
+
+    /// Lists the stream of `meter` among the open ones until it ends, and logs its dial then. `held` is dropped at that
+    /// end, before the line is written.
+    pub(super) fn track(
+        &self,
+        request: &DialRequest,
+        path: StreamPath,
+        meter: &Arc<StreamMeter>,
+        slot: Option<Slot>,
+        held: impl Send + Sync + 'static,
+    ) {
+        let open = self.streams.add(request, path, meter, slot);
+        let lifecycle = self.lifecycle.clone();
+        meter.on_end(Box::new(move |totals| {
+            drop(held);
+            record_end(&open, totals, &lifecycle);
+        }));
+    }
+
     /// Counts a dial unless it is a probe, and logs it if it was refused.
     pub(super) fn record<T>(
         &self,
@@ -70,7 +128,7 @@ impl Router {
         let (reason, diagnosis) = (refusal.reason, refusal.diagnosis);
         // Nodes renew their certificates by dialling the *signer*, an optional agent. If the cluster has none, that
         // dial is neither counted nor logged, because each node would cause a refusal every hour.
-        if self.lacks_signer(request, reason) {
+        if self.access.lacks_signer(request, reason) {
             return request.error(reason, diagnosis);
         }
 
@@ -86,7 +144,7 @@ impl Router {
         let totals = StreamTotals::default();
         log_dial(
             request,
-            self.cluster(),
+            &self.settings.cluster,
             path,
             Some(reason),
             started,
@@ -101,12 +159,11 @@ impl Router {
 }
 
 /// Counts and logs the end of a stream.
-pub(super) fn record_end(
-    open: &StreamGuard,
-    path: Path,
-    totals: &StreamTotals,
-    lifecycle: &Lifecycle,
-) {
+fn record_end(open: &StreamGuard, totals: &StreamTotals, lifecycle: &Lifecycle) {
+    let path = match open.path {
+        StreamPath::Agent(_) | StreamPath::Direct(_) => Path::Local,
+        StreamPath::Peer(_) => Path::Peer,
+    };
     open.close(totals);
     let totals = StreamTotals {
         cut: totals

@@ -117,7 +117,7 @@ impl DialRequest {
     /// Creates a request for an actor, that is, a principal with its attributes. This is the only place that builds a
     /// request.
     ///
-    /// Dials of sites and ports come from [`Router::attempts`](super::Router::attempts), which takes `target` and
+    /// Dials of sites and ports come from [`Attempts`](super::balance::attempts::Attempts), which takes `target` and
     /// `aliases` from their backend.
     pub(crate) fn of_actor(
         agent: AgentRef,

@@ -1,26 +1,22 @@
 //! Checks after a reload that open streams and flows are still allowed.
 //!
-//! A *dial*, the request for a stream or UDP flow, is authorized once, but the stream can outlive the permission. This
-//! module repeats the checks of the dial: the deny list, trust, grants and this proxy's own allow lists. If one fails,
-//! the stream or flow ends.
+//! A dial is authorized once, but its stream or UDP flow can outlive the permission. This module repeats the checks of
+//! the dial: the deny list, trust, grants and this proxy's own allow lists. If one fails, the stream or flow ends.
 //!
 //! The authorizer of an embedding application is not called again, because a reload does not change it.
 //!
 //! | what is open | checked by |
 //! |---|---|
-//! | a stream of a user, an agent or another proxy | [`Router::stream_revoked`], which its task awaits |
-//! | a UDP flow | [`Router::flow_revoked`], likewise |
-//! | a connection or request at an ingress | [`Router::check_readmitted`], which the ingress calls |
-//!
-//! The checks build on each other. [`Router::check_rights`] checks the principal and its grants, with the function that
-//! has admitted the dial. [`Router::check_direct`] checks a target of this proxy against its allow list.
-//! [`Router::check_open`] does both.
+//! | a stream of a user, an agent or another proxy | [`Revoker::stream_revoked`], which its task awaits |
+//! | a UDP flow | [`Revoker::flow_revoked`], likewise |
+//! | a connection or request at an ingress | [`Revoker::check_readmitted`], which the ingress calls |
 //!
 //! An *ingress* is a listener for clients without a certificate of the mesh. It serves *sites*, which are host names,
 //! or forwards TCP or UDP *ports*. The *backend* of either is a target and the agents that lead to it: the *main*
 //! agents, given as one name or as a pattern, and optionally *standby* agents.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use mesh_config::{AgentSelector, AliasRule, Backend, IngressConfig, ListenRange};
 use mesh_link::flow::FlowAddresses;
@@ -29,9 +25,14 @@ use mesh_proto::actor::Actor;
 use mesh_proto::grant::Permission;
 use mesh_proto::principal::Principal;
 
-use crate::router::stream::Stream;
-use crate::router::stream::open::{OpenStream, StreamPath};
-use crate::router::{Destination, DialEntry, DialRequest, Router};
+use super::access::AccessControl;
+use super::balance::Balancer;
+use super::direct::DirectConnector;
+use super::stream::Stream;
+use super::stream::open::{OpenStream, StreamPath};
+use super::{Destination, DialEntry, DialRequest};
+use crate::context::settings::ProxySettings;
+use crate::directory::AgentDirectory;
 
 /// The identity and destination that an ingress would give a client if it connected again, under the current config.
 pub(crate) struct Readmission {
@@ -43,16 +44,46 @@ pub(crate) struct Readmission {
     pub(crate) aliases: AliasRule,
 }
 
-impl Router {
+/// Decides whether an open stream or flow must end because it is no longer allowed. The caller ends it.
+///
+/// The checks build on each other. [`Self::check_rights`] checks the principal and its grants, with the function that
+/// has admitted the dial. [`DirectConnector::check`] checks a target of this proxy against its allow list.
+/// [`Self::check_open`] does both.
+#[derive(Debug)]
+pub(crate) struct Revoker {
+    settings: Arc<ProxySettings>,
+    directory: Arc<AgentDirectory>,
+    access: Arc<AccessControl>,
+    direct: Arc<DirectConnector>,
+    balancer: Arc<Balancer>,
+}
+
+impl Revoker {
+    pub(super) fn new(
+        settings: Arc<ProxySettings>,
+        directory: Arc<AgentDirectory>,
+        access: Arc<AccessControl>,
+        direct: Arc<DirectConnector>,
+        balancer: Arc<Balancer>,
+    ) -> Self {
+        Self {
+            settings,
+            directory,
+            access,
+            direct,
+            balancer,
+        }
+    }
+
     /// Checks that `request` is still allowed. `direct_peer` is the address of the target if this proxy has connected
     /// to it itself ([`Stream::direct_peer`]).
-    pub(in crate::router) fn check_open(
+    pub(super) fn check_open(
         &self,
         request: &DialRequest,
         direct_peer: Option<SocketAddr>,
     ) -> Result<(), String> {
         match self.check_rights(request)? {
-            Destination::Here => self.check_direct(&request.principal, |targets| {
+            Destination::Here => self.direct.check(&request.principal, |targets| {
                 targets.check_open(&request.target, direct_peer)
             }),
             // The agent or the other cluster checks the target against its own allow list.
@@ -85,11 +116,11 @@ impl Router {
         // The old destination is no longer allowed, so check the new one. Any one agent of the new backend will do,
         // because a new connection would need only one. `agent` is `None` if there is nothing new to check.
         let choice = backend.choice();
-        let agent = if choice.includes(&request.agent, self.cluster()) {
+        let agent = if choice.includes(&request.agent, &self.settings.cluster) {
             // The backend still has the stream's agent, so it has moved only if its target is another one.
             (backend.target != request.target).then(|| request.agent.clone())
         } else if let AgentSelector::Pattern(pattern) = choice.agents
-            && let [main_agents, _standby] = self.connected_agents(choice)
+            && let [main_agents, _standby] = self.balancer.connected_agents(choice)
             && main_agents.is_empty()
         {
             // No main agent of the new pattern is connected, so the grants are checked against the pattern itself. Only
@@ -106,7 +137,7 @@ impl Router {
         } else {
             // The backend has a pattern with connected agents. `allowed` lists those that the client's grants cover.
             let target = request.protocol.to(&backend.target);
-            let candidates = self.matching(choice, &target, &request.actor());
+            let candidates = self.balancer.matching(choice, &target, &request.actor());
             candidates.allowed.first().cloned().map(Into::into)
         };
         let Some(agent) = agent else {
@@ -125,7 +156,7 @@ impl Router {
     fn check_alias(&self, request: &DialRequest) -> Result<(), String> {
         let target = request.protocol.to(&request.target);
         // `known` is `None` if this proxy cannot know the aliases: the agent is at a peer or in another cluster.
-        let known = match self.resolve(&request.agent) {
+        let known = match self.access.resolve(&request.agent) {
             Some(Destination::Agent(agent)) => self.directory.connections.aliased_services(&agent),
             Some(Destination::Cluster(_)) => None,
             Some(Destination::Here) | None => return Ok(()),
@@ -144,7 +175,7 @@ impl Router {
     }
 
     /// Completes when the stream of a user, an agent or another proxy is no longer allowed.
-    pub(in crate::router) fn stream_revoked<'a>(
+    pub(super) fn stream_revoked<'a>(
         &'a self,
         request: &'a DialRequest,
         stream: &Stream,
@@ -229,7 +260,7 @@ impl Router {
             check_port()?;
             self.check_rights(request)?;
             direct.as_ref().map_or(Ok(()), |addresses| {
-                self.check_direct(&request.principal, |targets| {
+                self.direct.check(&request.principal, |targets| {
                     targets.check_flow(&request.target, addresses)
                 })
             })
@@ -241,7 +272,7 @@ impl Router {
     /// Checks the deny list, trust and grants as for a new dial, and returns the destination or the text of the
     /// refusal.
     fn check_rights(&self, request: &DialRequest) -> Result<Destination, String> {
-        match self.check_access_and_alias(request) {
+        match self.access.check_access_and_alias(request) {
             Ok((destination, _)) => Ok(destination),
             Err(refusal) => Err(refusal.diagnosis.to_string()),
         }
@@ -257,7 +288,8 @@ impl OpenStream {
         }
     }
 
-    /// Reports that this stream ends because it is no longer allowed: logs a warning, and notes the cause for the access log.
+    /// Reports that this stream ends because it is no longer allowed: logs a warning, and notes the cause for the
+    /// access log.
     pub(crate) fn report_revoked(&self, why: &str) {
         if let Some(meter) = self.meter.upgrade() {
             meter.note_cut(revocation::CUT);

@@ -1,4 +1,4 @@
-//! The result of a *dial*, a request to connect to a target: a stream through the mesh, or a socket of this proxy.
+//! The result of a dial: a stream through the mesh, or a socket of this proxy.
 //!
 //! The router returns a [`Stream`], and its caller copies the client's bytes to and from it. Both kinds count their
 //! bytes in a [`StreamMeter`], whose end also writes the dial to the access log. The child modules deal with streams
@@ -6,14 +6,10 @@
 //!
 //! - [`open`] lists the open streams, and counts their traffic.
 //! - [`route`] knows the path of a stream, and how long data takes on it.
-//! - [`failover`] decides when a stream leaves a path that has stopped answering.
-//! - [`revocation`] checks the permissions of open streams again after a reload.
 //! - [`waits`] counts the dials that wait for a free QUIC stream.
 //! - [`room`] closes a stream of a client address that holds most of a site's streams, so that others can connect.
 
-pub(super) mod failover;
 pub(crate) mod open;
-pub(super) mod revocation;
 pub(crate) mod room;
 pub(super) mod route;
 pub(super) mod waits;

@@ -104,7 +104,7 @@ impl ProxyReload {
             endpoint.set_server_config(Some(server.clone()));
         }
         self.websocket.set_server_config(&server, quic);
-        self.router.budget.set_streams_max(quic.streams_max);
+        self.router.opener.budget.set_streams_max(quic.streams_max);
         if loaded.is_some() || config.expected_agents != before.expected_agents {
             self.directory
                 .absent

@@ -104,7 +104,7 @@ impl Proxy {
     ) {
         let (tasks, cut) = (&mut self.background, &self.lifecycle.cut);
         let (settings, connections) = (self.settings.clone(), self.directory.connections.clone());
-        tasks.spawn(self.router.budget.clone().enforce());
+        tasks.spawn(self.router.opener.budget.clone().enforce());
         tasks.spawn_until(cut, enforce_trust(settings.clone(), connections.clone()));
         let (directory, metrics) = (self.directory.clone(), self.env.metrics.clone());
         tasks.spawn_until(
@@ -137,7 +137,7 @@ impl Proxy {
             acme: self.reporter.acme.clone(),
         };
         tasks.spawn_until(cut, sites.run());
-        tasks.spawn_until(cut, self.router.streams.clone().sample());
+        tasks.spawn_until(cut, self.router.recorder.streams.clone().sample());
         tasks.spawn_until(cut, enforce_denials(settings, connections, links.clone()));
         tasks.spawn_until(cut, isolation.run());
         let imbalance = ImbalanceMonitor {
@@ -207,7 +207,7 @@ impl Proxy {
                 keys: self.keys.clone(),
                 node_metrics: env.node_metrics.clone(),
                 metrics: AgentMetrics::new(&Registry::new())?,
-                budget: self.router.budget.clone(),
+                budget: self.router.opener.budget.clone(),
                 shards: shards.to_vec(),
             },
         });

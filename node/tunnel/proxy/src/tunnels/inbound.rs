@@ -9,7 +9,7 @@ use mesh_proto::name::{Cluster, NodeName};
 use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
 
-use crate::router::{Router, SearchScope};
+use crate::router::{InboundStream, Router, SearchScope};
 
 /// Answers the proxies of one cluster.
 #[derive(Debug)]
@@ -29,7 +29,8 @@ impl StreamHandler for TunnelStreamHandler {
         let (router, cluster) = (self.router.clone(), self.cluster.clone());
         let peer = format!("proxy:{proxy} of {cluster}");
         Box::pin(async move {
-            let Some((mut inbound, open)) = router.accept(peer, send, recv).await else {
+            let Some((mut inbound, open)) = InboundStream::accept(&router, peer, send, recv).await
+            else {
                 return;
             };
             if leaving {

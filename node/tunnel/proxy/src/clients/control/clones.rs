@@ -41,7 +41,7 @@ impl AgentServer {
         control: &mut ControlStream,
     ) -> bool {
         let agent = &connection.agent;
-        let processes = self.directory.processes(agent, &self.router.links);
+        let processes = self.directory.processes(agent, &self.router.finder.links);
         if processes.len() < 2 || connection.is_leaving() {
             return control.cloned.take().is_some();
         }

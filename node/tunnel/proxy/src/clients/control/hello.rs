@@ -49,7 +49,8 @@ impl AgentServer {
             return Err(HelloError::Probe);
         }
         if open.is_probe() {
-            let opened = Opened::default().with_round_trips(&self.router.links.round_trips());
+            let opened =
+                Opened::default().with_round_trips(&self.router.finder.links.round_trips());
             let answer = self.env.hooks.encode(&Answer::Opened(opened))?;
             send.write_all(&answer).await?;
             return Err(HelloError::Probe);

@@ -62,7 +62,7 @@ impl AgentServer {
     /// proxy is the only one of `all`, because the agent then has no choice.
     pub(super) fn with_round_trips(&self, members: Members, all: &[Member]) -> Members {
         if all.len() > 1 {
-            members.with_round_trips(&self.router.links.round_trips())
+            members.with_round_trips(&self.router.finder.links.round_trips())
         } else {
             members
         }

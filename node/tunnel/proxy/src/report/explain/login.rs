@@ -70,7 +70,7 @@ impl ProxyReporter {
         person: &Actor,
         people: &str,
     ) -> bool {
-        if let Err(why) = self.router.check_principal(&person.principal) {
+        if let Err(why) = self.router.access.check_principal(&person.principal) {
             steps.add(STEP, StepState::Blocked, why, None);
             return false;
         }

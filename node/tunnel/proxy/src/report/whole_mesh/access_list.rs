@@ -59,7 +59,7 @@ impl ProxyReporter {
     /// Returns the agent that `filter` selects, if it is one of this cluster that is neither connected, offline nor
     /// expected.
     fn unknown_agent(&self, filter: &AccessFilter) -> Option<NodeName> {
-        let Destination::Agent(name) = self.router.resolve(filter.agent.as_ref()?)? else {
+        let Destination::Agent(name) = self.router.access.resolve(filter.agent.as_ref()?)? else {
             return None;
         };
         let is_expected = self.directory.absent.expected().contains(&name);

@@ -1,37 +1,10 @@
-//! Chooses among the agents of a backend, and fails over from one to the next.
-//!
-//! A [`Backend`] is the destination of a site or port: a target, and the agents through which it can be reached. The
-//! code that serves the client either calls [`Router::dial_backend`] or, if it pools connections as HTTP does, drives
-//! [`Attempts`] itself. Each attempt is an ordinary *dial*, a request for a stream to the target through one agent.
-//!
-//! | word | meaning |
-//! |---|---|
-//! | *main* agents | the agents that the backend names, often by a pattern |
-//! | *standby* | further agents, which serve only when no main agent is healthy |
-//! | *candidates* | the main and standby agents that are connected to any proxy of the cluster |
-//! | *allowed* agents | the main candidates that the client's grants let it use |
-//! | *healthy*, *ready* | in [`Condition::Ready`]: reachable, not shutting down, not paused, passing health checks |
-//! | *sticky* | the backend sends each client address to the same agent, which keeps the client's session |
-//! | to *leave* an agent | one sticky client avoids that agent, because its target has stopped responding |
-//! | *pause* | the time after a failure during which other agents are preferred for that target |
-//!
-//! - [`candidates`] lists the connected agents of a backend, and chooses one by its condition and load.
-//! - [`near`] narrows the choice to the nearest agents.
-//! - [`usage`] holds the load and the pauses of the agents.
-//! - [`stalls`] lets single sticky clients leave a target that has stopped responding.
-
-pub(super) mod candidates;
-pub(super) mod near;
-pub(super) mod stalls;
-pub(super) mod usage;
+//! The attempts of one client at the agents of a backend: which agent is next, and what a failure means for it.
 
 use std::net::IpAddr;
-use std::sync::Arc;
 use std::time::Duration;
 
 use mesh_config::{AgentChoice, AgentSelector, Backend, Preference};
 use mesh_io::slots::{Application, ApplicationId};
-use mesh_link::dial::EarlyBytes;
 use mesh_proto::actor::Actor;
 use mesh_proto::diagnosis::Diagnosis;
 use mesh_proto::name::{AgentRef, NodeName};
@@ -40,13 +13,12 @@ use mesh_proto::target::{DialTarget, IpProtocol, Target};
 use mesh_proto::wire::TraceContext;
 use tokio::time::Instant;
 
-use self::candidates::{Candidates, Condition, ListVersion};
-use self::usage::LoadGuard;
-use super::flow::DialledFlow;
-use super::stream::Stream;
-use super::{DialEntry, DialRequest, FailedDial, Refusal, Router, SearchScope};
+use super::Balancer;
+use super::candidates::{Candidates, Condition, ListVersion};
+use super::usage::LoadGuard;
 use crate::context::lifecycle::Phase;
 use crate::context::metrics::Path;
+use crate::router::{DialEntry, DialRequest, FailedDial, Refusal};
 
 const LOG_TARGET: &str = "node::proxy::router::balance";
 
@@ -62,7 +34,7 @@ const UNANSWERED_MAX: u32 = 3;
 
 /// The attempts for one connection or request of a client.
 ///
-/// Create it with [`Router::attempts`] and the `with_*` methods, and call [`Self::wait_for_candidates`]. Then take an
+/// Create it with [`Balancer::attempts`] and the `with_*` methods, and call [`Self::wait_for_candidates`]. Then take an
 /// [`Attempt`] from [`Self::next`], dial its request or reuse a connection to its agent, and report the result:
 ///
 /// | result | report with | then |
@@ -76,7 +48,7 @@ const UNANSWERED_MAX: u32 = 3;
 /// No candidate is chosen twice, and the dials of all attempts share one deadline.
 #[derive(Debug)]
 pub(crate) struct Attempts<'a> {
-    router: &'a Router,
+    balancer: &'a Balancer,
     backend: &'a Backend,
     /// The main and standby agents of the backend, or the agents that [`Self::with_agents`] has set instead.
     choice: AgentChoice<'a>,
@@ -114,16 +86,14 @@ pub(crate) struct Attempt {
     started: Instant,
     /// Counts the attempt as load of its agent. `None` for a probe, and if the agent was not chosen among candidates,
     /// as when the backend names only one.
-    load: Option<LoadGuard>,
+    pub(in crate::router) load: Option<LoadGuard>,
 }
 
-impl Router {
-    /// Begins the attempts at the agents of `backend`. Each dial of a site or a port is built from its backend in this
-    /// way.
-    pub(crate) fn attempts<'a>(&'a self, backend: &'a Backend, actor: &'a Actor) -> Attempts<'a> {
-        let time_max = self.settings.config().dial_deadline;
-        Attempts {
-            router: self,
+impl<'a> Attempts<'a> {
+    pub(super) fn new(balancer: &'a Balancer, backend: &'a Backend, actor: &'a Actor) -> Self {
+        let time_max = balancer.settings.config().dial_deadline;
+        Self {
+            balancer,
             backend,
             choice: backend.choice(),
             actor,
@@ -144,82 +114,6 @@ impl Router {
         }
     }
 
-    /// Connects a stream to the target of `backend` through one of its agents. Also returns the trace of the dial.
-    pub(crate) async fn dial_backend(
-        &self,
-        backend: &Backend,
-        application: Application,
-        actor: &Actor,
-        client: Option<IpAddr>,
-        entry: DialEntry,
-        mut early: EarlyBytes<'_>,
-    ) -> Result<(Stream, TraceContext), FailedDial> {
-        let mut attempts = self
-            .attempts(backend, actor)
-            .with_application(application)
-            .with_client(client, entry);
-        attempts.wait_for_candidates().await;
-        loop {
-            let mut attempt = attempts.next()?;
-            // The stream keeps a copy of its request, and so counts as load until it ends.
-            attempt.request.load.clone_from(&attempt.load);
-            // `early` has the client's first bytes, which can travel with the dial. Once sent, they must not go to
-            // another agent, even if this one never answers. So they wait for the answer if there are alternatives.
-            early.defer(attempt.request.has_alternatives);
-            let dial = self.dial_with(&attempt.request, SearchScope::Mesh, &mut early);
-            match dial.await {
-                Ok(stream) => {
-                    let trace = attempt.request.trace;
-                    attempts.succeeded(attempt);
-                    return Ok((stream, trace));
-                }
-                Err(error) => {
-                    // The target may have received the client's bytes, so no other agent may get them.
-                    attempt.request.has_alternatives &= !early.were_sent();
-                    attempts.failed(attempt, error);
-                }
-            }
-        }
-    }
-
-    /// Like [`Self::dial_backend`], for a UDP flow. Sends its `first` packet. Also returns the request that has
-    /// succeeded.
-    pub(crate) async fn dial_backend_flow(
-        self: &Arc<Self>,
-        backend: &Backend,
-        actor: &Actor,
-        client: IpAddr,
-        entry: DialEntry,
-        first: Option<&[u8]>,
-    ) -> Result<(DialledFlow, DialRequest), FailedDial> {
-        let mut attempts = self
-            .attempts(backend, actor)
-            .with_client(Some(client), entry)
-            .with_protocol(IpProtocol::Udp);
-        attempts.wait_for_candidates().await;
-        loop {
-            let mut attempt = attempts.next()?;
-            attempt.request.load.clone_from(&attempt.load);
-            match self
-                .dial_flow(&attempt.request, SearchScope::Mesh, first)
-                .await
-            {
-                Ok(flow) => {
-                    // `balanced` lets a closed port pause the agent. `movable` ends the flow when its path stops
-                    // answering and a better one exists.
-                    let flow = flow.balanced(attempt.load, attempt.request.dial_target());
-                    return Ok((
-                        flow.movable(self.clone(), attempt.request.clone(), backend.clone()),
-                        attempt.request,
-                    ));
-                }
-                Err(error) => attempts.failed(attempt, error),
-            }
-        }
-    }
-}
-
-impl<'a> Attempts<'a> {
     /// Tries only these agents.
     pub(crate) fn with_agents(mut self, choice: AgentChoice<'a>) -> Self {
         self.choice = choice;
@@ -267,21 +161,21 @@ impl<'a> Attempts<'a> {
     /// Waits while this proxy is starting and has not learned of any main agent of the backend from its peers. Call it
     /// before the first attempt.
     pub(crate) async fn wait_for_candidates(&mut self) {
-        let router = self.router;
+        let balancer = self.balancer;
         // A dial of a single named agent does its own waiting, when the router looks that agent up.
-        if !router.is_joining() || self.choice.only_agent().is_some() {
+        if !balancer.join_wait.is_joining() || self.choice.only_agent().is_some() {
             return;
         }
         let started = Instant::now();
         let target = self.protocol.to(&self.backend.target);
         // A standby that is known first must not get the traffic of a healthy main agent.
         let is_known = || {
-            !router
+            !balancer
                 .matching(self.choice, &target, self.actor)
                 .allowed
                 .is_empty()
         };
-        Box::pin(router.wait_for_join(self.time_left, is_known)).await;
+        Box::pin(balancer.join_wait.until_known(self.time_left, is_known)).await;
         self.time_left = self.time_left.saturating_sub(started.elapsed());
     }
 
@@ -296,9 +190,9 @@ impl<'a> Attempts<'a> {
             return Ok(self.attempt(agent.clone()));
         }
 
-        let router = self.router;
+        let balancer = self.balancer;
         let target = self.protocol.to(&self.backend.target);
-        let matching = router.matching(self.choice, &target, self.actor);
+        let matching = balancer.matching(self.choice, &target, self.actor);
         let Some(agent) = self.choose(&matching, &target) else {
             return match (failure, &matching.denied, self.choice.agents) {
                 (Some(error), ..) => Err(error),
@@ -312,7 +206,7 @@ impl<'a> Attempts<'a> {
         };
 
         if let Some(error) = failure.filter(|_| !self.is_probe) {
-            router.env.metrics.failover(error.reason);
+            balancer.env.metrics.failover(error.reason);
         }
         debug_assert!(!self.tried.contains(agent), "an agent was chosen twice");
         self.tried.push(agent.clone());
@@ -329,14 +223,14 @@ impl<'a> Attempts<'a> {
             // A target that drops packets must leave time for the others.
             attempt.request.deadline /= 2;
         }
-        attempt.load = (!self.is_probe).then(|| router.usage.add_load(agent));
+        attempt.load = (!self.is_probe).then(|| balancer.usage.add_load(agent));
         tracing::trace!(target: LOG_TARGET, trace = %attempt.request.trace.id(), %agent, attempt = self.tried.len(), main_agents = matching.allowed.len(), standby_agents = matching.standby.len(), is_standby = matching.standby.contains(agent), is_sticky = self.sticky.is_some(), has_alternatives = attempt.request.has_alternatives, "chose an agent");
         Ok(attempt)
     }
 
     /// Chooses a main agent, or a standby if that is in a better condition.
     fn choose<'c>(&self, candidates: &'c Candidates, target: &DialTarget) -> Option<&'c NodeName> {
-        let router = self.router;
+        let balancer = self.balancer;
         let main = self.choose_among(&candidates.allowed, candidates.version, "", target);
         if candidates.standby.is_empty() || self.has_healthy_main {
             return main;
@@ -347,10 +241,10 @@ impl<'a> Attempts<'a> {
         let has_time = self.time_left > self.time_max / 3;
         let condition = main
             .filter(|_| has_time)
-            .map(|agent| router.condition(agent, target));
+            .map(|agent| balancer.condition(agent, target));
         // A healthy main agent counts even if this client has no grant for it.
         if condition == Some(Condition::Ready)
-            || router.is_any_ready(&candidates.denied_main, target)
+            || balancer.is_any_ready(&candidates.denied_main, target)
         {
             return main;
         }
@@ -362,7 +256,7 @@ impl<'a> Attempts<'a> {
             "standby of ",
             target,
         )
-        .filter(|agent| condition.is_none_or(|main| router.condition(agent, target) < main))
+        .filter(|agent| condition.is_none_or(|main| balancer.condition(agent, target) < main))
         .or(main)
     }
 
@@ -375,12 +269,12 @@ impl<'a> Attempts<'a> {
         label: &str,
         target: &DialTarget,
     ) -> Option<&'c NodeName> {
-        let router = self.router;
+        let balancer = self.balancer;
         let mut untried: Vec<_> = agents.iter().collect();
         untried.retain(|agent| !self.tried.contains(agent));
         if let Some(client) = self.sticky {
-            let left = router.stalls.avoided(client, self.site());
-            let is_ready = |agent| router.condition(agent, target) == Condition::Ready;
+            let left = balancer.stalls.avoided(client, self.site());
+            let is_ready = |agent| balancer.condition(agent, target) == Condition::Ready;
             // `left` lists the agents that this client has left, the latest first. Avoid as many as possible while a
             // ready agent remains: for `[c, b, a]`, try to avoid all three, then `[b, a]`, then `[a]`.
             //
@@ -399,17 +293,17 @@ impl<'a> Attempts<'a> {
         if self.choice.prefer == Preference::Near {
             let list = format!("{label}{}", self.choice);
             let key = (list, target.clone(), self.actor.clone());
-            let distances = router.distances(key, version, agents);
-            router.keep_near(&mut untried, &distances, target);
+            let distances = balancer.distances(key, version, agents);
+            balancer.keep_near(&mut untried, &distances, target);
         }
-        router.choose(&mut untried, target, self.sticky)
+        balancer.choose(&mut untried, target, self.sticky)
     }
 
     /// Reports that the target was reached, which ends a pause of the agent. The agent counts as busy until the guard
     /// is dropped.
     pub(crate) fn succeeded(&self, attempt: Attempt) -> Option<LoadGuard> {
         let load = attempt.load?;
-        self.router
+        self.balancer
             .usage
             .resume(load.agent(), &attempt.request.dial_target());
         Some(load)
@@ -419,7 +313,7 @@ impl<'a> Attempts<'a> {
     /// too.
     pub(crate) fn responded(&self, attempt: Attempt) -> Option<LoadGuard> {
         if let (Some(client), Some(load)) = (self.sticky, &attempt.load) {
-            let stalls = &self.router.stalls;
+            let stalls = &self.balancer.stalls;
             stalls.responded(load.agent(), self.site());
             // This target has answered a request that the first one dropped. The client leaves the first agent, unless
             // the target there has responded to any request since.
@@ -439,7 +333,7 @@ impl<'a> Attempts<'a> {
         self.time_left = self.time_left.saturating_sub(used);
 
         // A proxy that drains or admits no one refuses the dials itself.
-        let lifecycle = &self.router.lifecycle;
+        let lifecycle = &self.balancer.lifecycle;
         let is_about_proxy = lifecycle.phase() == Phase::Draining
             || (error.reason == Reason::Draining && lifecycle.closure().is_some());
         // These refusals can depend on the client's protocol or principal, and one client must not pause an agent for
@@ -450,7 +344,7 @@ impl<'a> Attempts<'a> {
 
         if let Some(load) = load.filter(|_| !is_about_proxy && !is_about_client)
             && let Some(pause) = self
-                .router
+                .balancer
                 .usage
                 .pause(load.agent(), &request.dial_target())
         {
@@ -506,7 +400,7 @@ impl<'a> Attempts<'a> {
         is_sticky: bool,
     ) {
         if let (Some(client), Some(load)) = (self.sticky, &attempt.load) {
-            let stalls = &self.router.stalls;
+            let stalls = &self.balancer.stalls;
             let site = self.site();
             // If this request has timed out at another agent before, the request itself is probably slow, so the client
             // may use that agent again. It still leaves the current one, so that the next repetition reaches a third
@@ -529,7 +423,7 @@ impl<'a> Attempts<'a> {
     /// A pause costs all sticky clients of the agent their sessions, so the agent of a sticky backend is paused only if
     /// the operator has named a standby.
     fn unanswered(&mut self, attempt: Attempt, error: FailedDial, is_sticky: bool) {
-        let usage = &self.router.usage;
+        let usage = &self.balancer.usage;
         let target = attempt.request.dial_target();
         if (self.choice.standby.is_some() || !is_sticky)
             && let Some(load) = &attempt.load
@@ -553,9 +447,9 @@ impl<'a> Attempts<'a> {
 
     /// Keeps further attempts away from the standby if `request` has failed at a main agent that is still healthy.
     fn note_healthy_main(&mut self, request: &DialRequest) {
-        let router = self.router;
-        let own = self.router.cluster();
-        let is_ready = |name| router.condition(&name, &request.dial_target()) == Condition::Ready;
+        let balancer = self.balancer;
+        let own = balancer.cluster();
+        let is_ready = |name| balancer.condition(&name, &request.dial_target()) == Condition::Ready;
         self.has_healthy_main |= self.choice.standby.is_some()
             && !self.choice.is_standby(&request.agent, own)
             && request.agent.local_name(own).is_some_and(is_ready);
@@ -565,7 +459,7 @@ impl<'a> Attempts<'a> {
     fn attempt(&mut self, agent: AgentRef) -> Attempt {
         debug_assert!(self.time_left <= self.time_max);
 
-        let trace = self.router.traces.continue_trace(self.trace);
+        let trace = self.balancer.traces.continue_trace(self.trace);
         self.trace = Some(trace);
         let target = self.backend.target.clone();
         let actor = self.actor.clone();
@@ -592,13 +486,14 @@ impl<'a> Attempts<'a> {
     /// cluster, because a pattern is not a name.
     fn no_agent(&mut self) -> FailedDial {
         let pattern = self.choice;
-        let attempt = self.attempt(self.router.cluster().clone().into());
+        let attempt = self.attempt(self.balancer.cluster().clone().into());
         let diagnosis = Diagnosis::new(
             format!("no agent that matches `{pattern}` is connected"),
             "check that one runs and that the pattern is correct (`mesh agents`)",
         );
         let refusal = Refusal::new(Reason::NoAgent, diagnosis);
-        self.router
+        self.balancer
+            .recorder
             .refuse(&attempt.request, Path::None, attempt.started, refusal)
     }
 }

@@ -2,8 +2,8 @@
 //!
 //! A site or port names its *main* agents, often by a pattern, and may name *standby* agents for the time when no main
 //! agent is healthy. Its *candidates* are those of them that are connected to any proxy of the cluster. For each
-//! attempt, [`Attempts`](super::Attempts) gets the cached list from [`Router::matching`], and lets [`Router::choose`]
-//! pick by [`Condition`] and load. Conditions are not cached.
+//! attempt, [`Attempts`](super::attempts::Attempts) gets the cached list from [`Balancer::matching`], and lets
+//! [`Balancer::choose`] pick by [`Condition`] and load. Conditions are not cached.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, HashMap};
@@ -22,8 +22,8 @@ use rand::RngExt as _;
 use rand::rngs::StdRng;
 use tokio::time::Instant;
 
+use super::Balancer;
 use crate::directory::agent_connection::prefer_passing;
-use crate::router::Router;
 
 /// The maximum number of candidates of a pattern.
 const CANDIDATES_MAX: usize = 1024;
@@ -32,22 +32,22 @@ const CANDIDATES_MAX: usize = 1024;
 const LONG_LIST: usize = 64;
 
 /// A long list is reused for this time even if agents change, as long as one of its agents is ready. A search reads all
-/// agents of its pattern, and hundreds of them change in a second while a fleet reconnects. A ready agent is preferred to
-/// those that have left, so the only effect is that new agents get their traffic, and their sticky clients, later.
+/// agents of its pattern, and hundreds of them change in a second while a fleet reconnects. A ready agent is preferred
+/// to those that have left, so the only effect is that new agents get their traffic, and their sticky clients, later.
 const LONG_LIST_AGE: Duration = Duration::from_millis(250);
 
 /// The maximum number of cached lists of candidates.
-pub(in crate::router) const LISTS_MAX: usize = 4096;
+pub(super) const LISTS_MAX: usize = 4096;
 
 /// Identifies a list of candidates: its agents as text, the target, and the client whose *grants* (the rules that allow
 /// it to dial) apply.
-pub(in crate::router) type ListKey = (String, DialTarget, Actor);
+pub(super) type ListKey = (String, DialTarget, Actor);
 
 /// The connected agents of a site or port, each list ordered by name.
 #[derive(Debug)]
 pub(crate) struct Candidates {
     /// The state from which the lists were made, and when.
-    pub(in crate::router) version: ListVersion,
+    pub(super) version: ListVersion,
     found_at: Instant,
     /// The main agents that the grants allow.
     pub(crate) allowed: Vec<NodeName>,
@@ -58,7 +58,7 @@ pub(crate) struct Candidates {
     pub(crate) denied: Option<NodeName>,
     /// The main agents that the grants do not allow. A ready one among them still keeps the standby out of use. Without
     /// a standby, only the first is stored.
-    pub(in crate::router) denied_main: Vec<NodeName>,
+    pub(super) denied_main: Vec<NodeName>,
 }
 
 impl Candidates {
@@ -73,7 +73,7 @@ impl Candidates {
 
 /// Two numbers that change with the settings, and with the connected agents.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
-pub(in crate::router) struct ListVersion {
+pub(super) struct ListVersion {
     settings: u64,
     agents: u64,
 }
@@ -99,7 +99,7 @@ pub(crate) enum Condition {
 
 /// Caches lists of candidates until an agent or the settings change, and long ones [a little longer](LONG_LIST_AGE).
 #[derive(Debug, Default)]
-pub(in crate::router) struct Chooser(Mutex<ChooserState>);
+pub(super) struct Chooser(Mutex<ChooserState>);
 
 #[derive(Debug, Default)]
 struct ChooserState {
@@ -116,7 +116,7 @@ impl Chooser {
     }
 }
 
-impl Router {
+impl Balancer {
     /// Returns the connected agents of `choice`, divided by whether the grants of `actor` allow `target` there. The
     /// result is cached.
     pub(crate) fn matching(
@@ -244,7 +244,7 @@ impl Router {
         !self.is_any_ready(&self.matching(choice, target, actor).allowed, target)
     }
 
-    pub(in crate::router) fn is_any_ready(&self, agents: &[NodeName], target: &DialTarget) -> bool {
+    pub(super) fn is_any_ready(&self, agents: &[NodeName], target: &DialTarget) -> bool {
         let is_ready = |agent| self.condition(agent, target) == Condition::Ready;
         agents.iter().any(is_ready)
     }
@@ -253,7 +253,7 @@ impl Router {
     ///
     /// Without `sticky`, it takes the less loaded of two random agents. `sticky` is the address of a client that should
     /// always reach the same agent: it gets the agent with the highest hash of that address and the agent's name.
-    pub(in crate::router) fn choose<'a>(
+    pub(super) fn choose<'a>(
         &self,
         agents: &mut [&'a NodeName],
         target: &DialTarget,

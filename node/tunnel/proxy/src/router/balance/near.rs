@@ -7,8 +7,8 @@
 //! its distance is within a margin of the smallest one ([`is_near`]). The margin is twice as wide for an agent that was
 //! near before, so that jitter does not move traffic back and forth.
 //!
-//! Before it chooses an agent, [`Attempts`](super::Attempts) gets [`Router::distances`] and passes them to
-//! [`Router::keep_near`].
+//! Before it chooses an agent, [`Attempts`](super::attempts::Attempts) gets [`Balancer::distances`] and passes them to
+//! [`Balancer::keep_near`].
 //!
 //! For example, with agents at 2, 5 and 80 ms, `keep_near` keeps the first two. If both have failed, it measures the
 //! margin from the third, and keeps that too. The flag in [`Distances`] ignores failures, and only decides which agents
@@ -24,15 +24,15 @@ use mesh_proto::target::DialTarget;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::router::balance::candidates::{LISTS_MAX, ListKey, ListVersion};
-use crate::router::{Condition, Router};
+use super::Balancer;
+use super::candidates::{Condition, LISTS_MAX, ListKey, ListVersion};
 
 /// How long distances are reused while their list stays the same. Reading one locks its connection.
 const MEASUREMENT_AGE_MAX: Duration = Duration::from_secs(1);
 
 /// The last distances of each list of candidates.
 #[derive(Debug, Default)]
-pub(in crate::router) struct DistanceCache(Mutex<HashMap<ListKey, Measurement>>);
+pub(super) struct DistanceCache(Mutex<HashMap<ListKey, Measurement>>);
 
 #[derive(Debug)]
 struct Measurement {
@@ -44,7 +44,7 @@ struct Measurement {
 
 /// The round trip to each agent, and whether it is near.
 #[derive(Debug, Default)]
-pub(in crate::router) struct Distances(HashMap<NodeName, (Duration, bool)>);
+pub(super) struct Distances(HashMap<NodeName, (Duration, bool)>);
 
 impl Distances {
     /// Returns the round trip to `agent`, and whether it is near. An agent without a measurement is infinitely far.
@@ -73,7 +73,7 @@ impl Distances {
     }
 }
 
-impl Router {
+impl Balancer {
     /// Returns the shortest round trip on the path that a dial of `agent` takes, or `None` if no path answers.
     ///
     /// Until a peer has reported its own round trip to the agent, that part counts as zero, so the
@@ -98,7 +98,7 @@ impl Router {
     }
 
     /// Returns the recent distances of `agents`, which are the list of `key` at `version`.
-    pub(in crate::router) fn distances(
+    pub(super) fn distances(
         &self,
         key: ListKey,
         version: ListVersion,
@@ -131,9 +131,9 @@ impl Router {
     /// Finds the nearest of the agents in the best [`Condition`], and removes those that are farther than the margin
     /// from it.
     ///
-    /// Nearer agents in a worse condition remain in the list. That does no harm, because [`Router::choose`] then takes
-    /// only agents in the best condition.
-    pub(in crate::router) fn keep_near(
+    /// Nearer agents in a worse condition remain in the list. That does no harm, because [`Balancer::choose`] then
+    /// takes only agents in the best condition.
+    pub(super) fn keep_near(
         &self,
         agents: &mut Vec<&NodeName>,
         distances: &Distances,

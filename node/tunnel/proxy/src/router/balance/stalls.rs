@@ -9,8 +9,8 @@
 //!
 //! The client returns as soon as the target responds to any request for the site, or after [`ABSENCE_MAX`].
 //!
-//! [`Attempts`](super::Attempts) reports the responses and timeouts, and calls [`Stalls::avoided`] before each choice
-//! of an agent.
+//! [`Attempts`](super::attempts::Attempts) reports the responses and timeouts, and calls [`Stalls::avoided`] before
+//! each choice of an agent.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -32,7 +32,7 @@ const AVOIDED_MAX: usize = 8;
 
 /// The responses and timeouts of sticky clients at this proxy.
 #[derive(Debug, Default)]
-pub(in crate::router) struct Stalls(Mutex<StallTables>);
+pub(super) struct Stalls(Mutex<StallTables>);
 
 #[derive(Debug, Default)]
 struct StallTables {
@@ -45,7 +45,7 @@ struct StallTables {
 impl Stalls {
     /// Records a response. All clients that have left `agent` for this site return to it, because [`Self::avoided`]
     /// ignores a departure that is older than the last response.
-    pub(in crate::router) fn responded(&self, agent: &NodeName, site: ApplicationId) {
+    pub(super) fn responded(&self, agent: &NodeName, site: ApplicationId) {
         let responses = &mut self.0.lock().last_responses;
         if responses.len() >= ENTRIES_MAX {
             responses.clear();
@@ -55,7 +55,7 @@ impl Stalls {
 
     /// Makes `client` avoid `agent` for `site`, and returns `true`. Returns `false` instead if the target has responded
     /// to any request for the site within the `recent` time, because it is then not frozen.
-    pub(in crate::router) fn leave(
+    pub(super) fn leave(
         &self,
         client: IpAddr,
         agent: &NodeName,
@@ -78,19 +78,14 @@ impl Stalls {
     }
 
     /// Reverts [`Self::leave`]. Called when the request times out at the next agent too, so the first was not at fault.
-    pub(in crate::router) fn come_back(
-        &self,
-        client: IpAddr,
-        agent: &NodeName,
-        site: ApplicationId,
-    ) {
+    pub(super) fn come_back(&self, client: IpAddr, agent: &NodeName, site: ApplicationId) {
         if let Some(left) = self.0.lock().left.get_mut(&(client, site)) {
             left.retain(|(other, _)| other != agent);
         }
     }
 
     /// Returns the agents that `client` should not use now, beginning with the one that it has left last.
-    pub(in crate::router) fn avoided(&self, client: IpAddr, site: ApplicationId) -> Vec<NodeName> {
+    pub(super) fn avoided(&self, client: IpAddr, site: ApplicationId) -> Vec<NodeName> {
         let tables = self.0.lock();
         let left = tables.left.get(&(client, site));
         let avoided = left.into_iter().flatten().filter(|(agent, since)| {

@@ -4,8 +4,8 @@
 //! the time after a failure during which other agents are preferred. It applies to one target of the agent, and doubles
 //! with each further failure until a success.
 //!
-//! [`Attempts`](super::Attempts) and UDP flows record both here, and the choice among the candidates reads them.
-//! Proxies do not share these numbers.
+//! [`Attempts`](super::attempts::Attempts) and UDP flows record both here, and the choice among the candidates reads
+//! them. Proxies do not share these numbers.
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -1,11 +1,11 @@
-//! Finds the peers that hold a connection of an agent.
+//! Finds the hops towards an agent: its connections here, and the peers that hold one.
 //!
-//! A peer *claims* an agent by announcing it to the other proxies, and [`Router::claimants`] orders those peers for the
-//! search of a dial. But a peer does not claim an agent that has just connected or is about to leave. If the claims
-//! lead nowhere, the search therefore calls [`Router::query_peers`], which sends `Open::Find` to all other peers.
+//! A peer *claims* an agent by announcing it to the other proxies, and [`HopFinder::claimants`] orders those peers for
+//! the search of a dial. But a peer does not claim an agent that has just connected or is about to leave. If the claims
+//! lead nowhere, the search therefore calls [`HopFinder::query_peers`], which sends `Open::Find` to all other peers.
 //!
 //! The same frame can make a peer check that the agent still answers. Open streams use that before they leave a silent
-//! path ([`Router::answers_at`]).
+//! path ([`HopFinder::answers_on`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,15 +14,22 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use mesh_link::quic::TunnelStream;
 use mesh_link::quic::frames::FrameReader;
 use mesh_proto::name::{AgentName, NodeName};
+use mesh_proto::target::Target;
 use mesh_proto::wire::{Answer, MemberState, Open, OpenFind};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-use crate::directory::peer_links::PeerLink;
-use crate::router::Router;
+use super::NextHop;
+use crate::context::environment::Environment;
+use crate::directory::AgentDirectory;
+use crate::directory::agent_connection::prefer_passing;
+use crate::directory::members::SharedMembership;
+use crate::directory::peer_links::{PeerLink, PeerLinks};
+use crate::router::{DialRequest, SearchScope};
 
 /// The time limit for the answers of all peers to one query.
 const FIND_DEADLINE: Duration = Duration::from_secs(1);
@@ -42,50 +49,96 @@ const CHECKS_MAX: usize = 256;
 /// Round-trip times within one step count as the same distance, so that peers at one location share the load.
 const DISTANCE_STEP: Duration = Duration::from_millis(10);
 
-/// The cache and the limits of the queries for agents that no peer claims. All dials of a proxy share them.
+/// Lists the hops towards an agent, from the directory and from queries to peers.
+///
+/// It opens no stream for a dial, and checks no permission. A hop in its results can fail at any time.
 #[derive(Debug)]
-pub(in crate::router) struct PeerLookups {
-    /// For each agent, the time of the last query and the peer that holds the agent, or `None` if no peer was found.
-    results: Mutex<BTreeMap<AgentName, (Instant, Option<NodeName>)>>,
-    /// One permit for each query of all peers.
-    running: Semaphore,
-    /// One permit for each check of a path.
-    checking: Semaphore,
-    /// Rotates the order of claimants that are otherwise equal.
-    turn: AtomicUsize,
+pub(crate) struct HopFinder {
+    env: Arc<Environment>,
+    directory: Arc<AgentDirectory>,
+    membership: Arc<SharedMembership>,
+    pub(crate) links: Arc<PeerLinks>,
+    lookups: PeerLookups,
 }
 
-impl PeerLookups {
-    pub(in crate::router) fn new() -> Self {
+impl HopFinder {
+    pub(in crate::router) fn new(
+        env: Arc<Environment>,
+        directory: Arc<AgentDirectory>,
+        membership: Arc<SharedMembership>,
+        links: Arc<PeerLinks>,
+    ) -> Self {
         Self {
-            results: Mutex::default(),
-            running: Semaphore::new(LOOKUPS_MAX),
-            checking: Semaphore::new(CHECKS_MAX),
-            turn: AtomicUsize::new(0),
+            env,
+            directory,
+            membership,
+            links,
+            lookups: PeerLookups::new(),
         }
     }
 
-    /// Returns the cached result unless it has expired. `Some(None)` means that the last query found no peer.
-    fn recent(&self, agent: &AgentName) -> Option<Option<NodeName>> {
-        let results = self.results.lock();
-        let (at, found) = results.get(agent)?;
-        (at.elapsed() < RESULT_TTL).then(|| found.clone())
+    /// Returns the known hops towards an agent, in the order in which to try them for `target`.
+    ///
+    /// The *last resorts* at the end are the connections here of processes that are about to leave.
+    pub(in crate::router) fn hops(
+        &self,
+        name: &AgentName,
+        scope: SearchScope,
+        target: Option<&Target>,
+    ) -> Vec<NextHop> {
+        let connections = &self.directory.connections;
+        let mut live = connections.live(name);
+        if let Some(target) = target {
+            prefer_passing(&mut live, target);
+        }
+        let mut hops: Vec<_> = live.into_iter().map(NextHop::Agent).collect();
+        if scope == SearchScope::Mesh {
+            hops.extend(self.claimants(name).into_iter().map(NextHop::Peer));
+        }
+        hops.extend(
+            connections
+                .last_resorts(name)
+                .into_iter()
+                .map(NextHop::Agent),
+        );
+        hops
     }
 
-    /// Caches the result of a query, unless the cache is full of results that have not expired.
-    fn record(&self, agent: &AgentName, found: Option<NodeName>) {
-        let mut results = self.results.lock();
-        if results.len() >= RESULTS_MAX {
-            results.retain(|_, (at, _)| at.elapsed() < RESULT_TTL);
+    /// Returns the hops that are not silent, and lead to a process that can serve `request`.
+    pub(in crate::router) fn usable_hops(
+        &self,
+        agent: &AgentName,
+        request: &DialRequest,
+        scope: SearchScope,
+    ) -> Vec<NextHop> {
+        let mut hops = self.hops(agent, scope, Some(&request.target));
+        hops.retain(|hop| !hop.is_silent(agent));
+        if let Some(instance) = instance(agent, request) {
+            let at_peers = self.directory.routes_of(agent).instances(agent);
+            hops.retain(|hop| match hop {
+                NextHop::Agent(connection) => connection.instance == instance,
+                NextHop::Peer(link) => at_peers.contains(&(link.name.clone(), instance)),
+            });
         }
-        if results.len() < RESULTS_MAX {
-            results.insert(agent.clone(), (Instant::now(), found));
-        }
-        debug_assert!(results.len() <= RESULTS_MAX);
+        hops
     }
-}
 
-impl Router {
+    /// Returns the hop that carries `stream`, or `None` if its connection is no longer listed.
+    pub(in crate::router) fn hop_of(
+        &self,
+        agent: &AgentName,
+        stream: &TunnelStream,
+    ) -> Option<NextHop> {
+        // The stream does not store its hop, so this looks for the connection that carries it. That includes the
+        // *superfluous* connections to peers: duplicates that new dials no longer use.
+        let here = self.directory.connections.of(agent);
+        let peers = std::iter::once_with(|| self.links.including_superfluous()).flatten();
+        here.into_iter()
+            .map(NextHop::Agent)
+            .chain(peers.map(NextHop::Peer))
+            .find(|hop| stream.is_on(hop.connection()))
+    }
+
     /// Returns the connected peers that claim an agent, in the order in which to try them. The criteria, the most
     /// important first:
     ///
@@ -170,16 +223,22 @@ impl Router {
         found
     }
 
-    /// Makes the peer probe its connection to `agent`, and returns whether the agent has answered. With an `instance`,
-    /// only that process of the agent counts.
-    pub(in crate::router) async fn answers_at(
+    /// Probes `agent` on `hop`, and returns whether it has answered. A peer probes its own connection to the agent; for
+    /// a resumable stream, only the one to the process that holds the stream of `request`.
+    pub(in crate::router) async fn answers_on(
         &self,
-        link: &PeerLink,
+        hop: &NextHop,
         agent: &AgentName,
-        instance: Option<[u8; 16]>,
+        request: &DialRequest,
     ) -> bool {
-        let _running = self.lookups.checking.acquire().await;
-        self.holds(link, find(agent).checking_path(instance)).await
+        match hop {
+            NextHop::Agent(connection) => connection.quic.answers().await,
+            NextHop::Peer(link) => {
+                let instance = instance(agent, request);
+                let _running = self.lookups.checking.acquire().await;
+                self.holds(link, find(agent).checking_path(instance)).await
+            }
+        }
     }
 
     /// Asks a peer whether it holds an agent. Returns `false` if the stream fails. The caller must limit the time.
@@ -193,6 +252,59 @@ impl Router {
         };
         matches!(request.await, Some(Answer::Opened(_)))
     }
+}
+
+/// The cache and the limits of the queries for agents that no peer claims. All dials of a proxy share them.
+#[derive(Debug)]
+struct PeerLookups {
+    /// For each agent, the time of the last query and the peer that holds the agent, or `None` if no peer was found.
+    results: Mutex<BTreeMap<AgentName, (Instant, Option<NodeName>)>>,
+    /// One permit for each query of all peers.
+    running: Semaphore,
+    /// One permit for each check of a path.
+    checking: Semaphore,
+    /// Rotates the order of claimants that are otherwise equal.
+    turn: AtomicUsize,
+}
+
+impl PeerLookups {
+    fn new() -> Self {
+        Self {
+            results: Mutex::default(),
+            running: Semaphore::new(LOOKUPS_MAX),
+            checking: Semaphore::new(CHECKS_MAX),
+            turn: AtomicUsize::new(0),
+        }
+    }
+
+    /// Returns the cached result unless it has expired. `Some(None)` means that the last query found no peer.
+    fn recent(&self, agent: &AgentName) -> Option<Option<NodeName>> {
+        let results = self.results.lock();
+        let (at, found) = results.get(agent)?;
+        (at.elapsed() < RESULT_TTL).then(|| found.clone())
+    }
+
+    /// Caches the result of a query, unless the cache is full of results that have not expired.
+    fn record(&self, agent: &AgentName, found: Option<NodeName>) {
+        let mut results = self.results.lock();
+        if results.len() >= RESULTS_MAX {
+            results.retain(|_, (at, _)| at.elapsed() < RESULT_TTL);
+        }
+        if results.len() < RESULTS_MAX {
+            results.insert(agent.clone(), (Instant::now(), found));
+        }
+        debug_assert!(results.len() <= RESULTS_MAX);
+    }
+}
+
+/// For a resumable stream, returns the agent process that holds it, which alone can serve `request`. Returns `None` for
+/// an agent of another cluster, because only that cluster knows the processes.
+fn instance(agent: &AgentName, request: &DialRequest) -> Option<[u8; 16]> {
+    request
+        .resumption
+        .as_ref()
+        .filter(|_| !agent.is_cluster())?
+        .instance()
 }
 
 fn find(agent: &AgentName) -> OpenFind {

@@ -1,8 +1,7 @@
 //! Records the hops that a dial tries, in order, so that `mesh explain` can show its path.
 //!
-//! A *dial* is a request for a stream to a target behind an agent. A *hop* ([`NextHop`]) is a connection over which
-//! this proxy sends it: to the agent, or to a peer proxy. The caller sets [`crate::router::DialRequest::journal`], the
-//! router adds an entry for each step, and the caller reads them after the dial. Ordinary dials have no journal.
+//! The caller sets [`crate::router::DialRequest::journal`], the search adds an entry for each step, and the caller
+//! reads them after the dial. Ordinary dials have no journal.
 
 use std::time::Duration;
 
@@ -11,7 +10,7 @@ use mesh_proto::refusal::Reason;
 use parking_lot::Mutex;
 
 use crate::router::Refusal;
-use crate::router::search::hop::NextHop;
+use crate::router::hop::NextHop;
 
 /// The remedy for a hop that has failed without an answer.
 const SILENT: &str = "check the host at its other end and the log there: the process may hang, or the network between may be down";

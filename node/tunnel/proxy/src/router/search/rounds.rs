@@ -1,21 +1,6 @@
-//! Tries one hop after the other, until one leads to the agent or the deadline has passed.
+//! The state of one search: the hops that it has tried, their refusals, and its deadline.
 //!
-//! A *dial* is a request for a stream to a target behind an agent. A *peer* is another proxy of this cluster.
-//!
-//! A *hop* ([`NextHop`]) is a connection of the agent to this proxy, or a peer to which the agent is connected. The
-//! list of hops can be outdated, and a connection can be [silent](mesh_proto::silence): still open, but not answering.
-//! One failed hop therefore need not fail the dial. [`Router::search`] runs a [`Search`] for each dial that it has
-//! admitted. If all hops fail, the search combines their refusals into one error for the user.
-//!
-//! - [`hop`] opens the stream on one hop.
-//! - [`find`] orders the peers that have announced the agent, and queries the others.
-//! - [`joining`] delays a search until a starting proxy knows the agents of its peers.
-//! - [`successor`] finds out whether the process that held a resumable stream has ended.
-
-pub(super) mod find;
-pub(super) mod hop;
-pub(super) mod joining;
-pub(super) mod successor;
+//! If all hops fail, the search combines their refusals into one error for the user.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -29,12 +14,13 @@ use mesh_proto::refusal::Reason;
 use mesh_proto::silence::LOOK_INTERVAL;
 use tokio::time::Instant;
 
-use self::hop::NextHop;
-use super::stream::Stream;
-use super::{DialEntry, DialRequest, Refusal, Router, SearchScope};
+use super::Searcher;
 use crate::context::metrics::Path;
 use crate::directory::absent::DisconnectCause;
 use crate::directory::peer_links::PeerLink;
+use crate::router::hop::NextHop;
+use crate::router::stream::Stream;
+use crate::router::{DialEntry, DialRequest, Refusal, SearchScope};
 
 const LOG_TARGET: &str = "node::proxy::router";
 
@@ -52,7 +38,7 @@ const MOVE_TIME_MAX: Duration = Duration::from_secs(15);
 
 /// The search of one dial.
 ///
-/// It runs in *rounds*, each of which is one pass over the hops. The router calls:
+/// It runs in *rounds*, each of which is one pass over the hops. The [`Searcher`] calls:
 ///
 /// 1. [`Self::try_hops`] with the known hops;
 /// 2. [`Self::try_found_peer`] with each further peer that a query finds, while [`Self::is_missing`] is true;
@@ -62,7 +48,7 @@ const MOVE_TIME_MAX: Duration = Duration::from_secs(15);
 /// No hop is tried after a stream has opened or a refusal was [final](Self::is_final). In particular, bytes of the
 /// client that may have reached the target are never sent on a second hop.
 pub(super) struct Search<'a, 'e> {
-    router: &'a Router,
+    searcher: &'a Searcher,
     agent: &'a AgentName,
     request: &'a DialRequest,
     /// `Here` for a dial that another proxy has forwarded, which must not go to a peer. Otherwise `Mesh`.
@@ -89,7 +75,7 @@ pub(super) struct Search<'a, 'e> {
 
 impl<'a, 'e> Search<'a, 'e> {
     pub(super) fn new(
-        router: &'a Router,
+        searcher: &'a Searcher,
         agent: &'a AgentName,
         request: &'a DialRequest,
         scope: SearchScope,
@@ -99,7 +85,7 @@ impl<'a, 'e> Search<'a, 'e> {
         // agent of another cluster is exempt, because only that cluster knows its agents' processes.
         let resume = request.resume().filter(|_| !agent.is_cluster());
         Self {
-            router,
+            searcher,
             agent,
             request,
             scope,
@@ -115,8 +101,8 @@ impl<'a, 'e> Search<'a, 'e> {
         }
     }
 
-    /// Whether the router should query further peers for the agent. That requires that time is left, and that each hop
-    /// tried so far was a peer that did not have the agent or has lost it.
+    /// Whether the searcher should query further peers for the agent. That requires that time is left, and that each
+    /// hop tried so far was a peer that did not have the agent or has lost it.
     pub(super) fn is_missing(&self) -> bool {
         self.end.is_none()
             && self.has_time_left()
@@ -128,7 +114,7 @@ impl<'a, 'e> Search<'a, 'e> {
     /// Waits for a usable hop if the agent may only be silent for a moment, or on its way to another proxy. Returns
     /// `true` if one has appeared, and another round begins.
     pub(super) async fn next_round(&mut self) -> bool {
-        let router = self.router;
+        let searcher = self.searcher;
         let agent = self.agent;
         let request = self.request;
 
@@ -147,7 +133,7 @@ impl<'a, 'e> Search<'a, 'e> {
             SearchScope::Mesh => self.until,
             SearchScope::Here => {
                 // Lets the peers know that the agent is silent here.
-                router.directory.changes.notify_silent(agent);
+                searcher.directory.changes.notify_silent(agent);
                 // Leaves half of the time to the peer that has forwarded the dial, which may know other hops.
                 self.until - request.deadline / 2
             }
@@ -158,13 +144,18 @@ impl<'a, 'e> Search<'a, 'e> {
                 tracing::trace!(target: LOG_TARGET, trace = %request.trace.id(), %agent, "no hop became usable in time; ending the search");
                 return false;
             }
-            if !router.usable_hops(agent, request, self.scope).is_empty() {
+            if !searcher
+                .finder
+                .usable_hops(agent, request, self.scope)
+                .is_empty()
+            {
                 break;
             }
             // Another proxy can reach the agent, but a forwarded dial must not be forwarded again. The refusal lets the
             // sender try that proxy.
             if self.scope == SearchScope::Here
-                && !router
+                && !searcher
+                    .finder
                     .usable_hops(agent, request, SearchScope::Mesh)
                     .is_empty()
             {
@@ -194,7 +185,7 @@ impl<'a, 'e> Search<'a, 'e> {
 
     /// Whether the agent has recently disappeared together with the peer that held it, and so will probably reconnect.
     fn has_lost_its_proxy(&self) -> bool {
-        let directory = &self.router.directory;
+        let directory = &self.searcher.directory;
         let last = self
             .agent
             .node()
@@ -259,14 +250,10 @@ impl<'a, 'e> Search<'a, 'e> {
                 self.early.defer(true);
             }
 
-            let result = hop
-                .open(
-                    self.router,
-                    self.request,
-                    self.until,
-                    self.agent,
-                    self.early,
-                )
+            let result = self
+                .searcher
+                .opener
+                .open(&hop, self.request, self.until, self.agent, self.early)
                 .await;
             self.has_silent_hop |= match &result {
                 Err(DialFailure::Refused(refused)) => refused.reason == Reason::Lost,
@@ -317,7 +304,7 @@ impl<'a, 'e> Search<'a, 'e> {
             return false;
         }
 
-        let directory = &self.router.directory;
+        let directory = &self.searcher.directory;
         let agent = &connection.agent;
         let here = directory.connections.of(agent).into_iter();
         let here = here.filter(|other| other.id != connection.id);
@@ -378,7 +365,7 @@ impl<'a, 'e> Search<'a, 'e> {
                 return (Path::None, Err(Refusal::new(Reason::Timeout, message)));
             }
             // The agent is connected, but not with the process that a request to resume needs.
-            if self.instance.is_some() && self.router.directory.is_connected(agent) {
+            if self.instance.is_some() && self.searcher.directory.is_connected(agent) {
                 let diagnosis = Diagnosis::new(
                     format!(
                         "the process of the agent {agent} that held the stream is not connected"
@@ -389,7 +376,7 @@ impl<'a, 'e> Search<'a, 'e> {
             }
             return (
                 Path::None,
-                Err(self::missing(self.router, agent, self.request, self.scope)),
+                Err(missing(self.searcher, agent, self.request, self.scope)),
             );
         };
 
@@ -423,7 +410,7 @@ impl<'a, 'e> Search<'a, 'e> {
 
 /// Returns the refusal for an agent or cluster of which no connection was found.
 fn missing(
-    router: &Router,
+    searcher: &Searcher,
     agent: &AgentName,
     request: &DialRequest,
     scope: SearchScope,
@@ -433,13 +420,13 @@ fn missing(
     } else {
         "agent"
     };
-    if router.directory.connections.is_leaving(agent) {
+    if searcher.directory.connections.is_leaving(agent) {
         let message = format!("the {what} {agent} is about to leave");
         return Refusal::new(Reason::Draining, message);
     }
 
-    let own = &router.settings.name;
-    let peers = router.links.all().len();
+    let own = &searcher.settings.name;
+    let peers = searcher.finder.links.all().len();
     let place = match (scope, peers) {
         (SearchScope::Here, _) | (SearchScope::Mesh, 0) => format!("the proxy {own}"),
         (SearchScope::Mesh, 1) => format!("the proxy {own} or its one peer"),
@@ -453,7 +440,7 @@ fn missing(
         return Refusal::new(Reason::NoAgent, diagnosis);
     }
     let cause = format!("no agent `{agent}` is connected to {place}");
-    let diagnosis = match last_seen(router, agent, request) {
+    let diagnosis = match last_seen(searcher, agent, request) {
         Some(time) => Diagnosis::new(
             format!("{cause}: it was last seen at {time}"),
             "check that it runs and that its host is online, and read its log",
@@ -468,12 +455,12 @@ fn missing(
 
 /// Returns when an offline agent was last seen, for the error message. Returns `None` for an anonymous visitor of a
 /// site, because a public site must not reveal that. Any other client has passed the grants.
-fn last_seen(router: &Router, agent: &AgentName, request: &DialRequest) -> Option<String> {
+fn last_seen(searcher: &Searcher, agent: &AgentName, request: &DialRequest) -> Option<String> {
     let is_visitor = matches!(request.principal, Principal::Ingress(_))
         && matches!(request.entry, DialEntry::Ingress { site: Some(_), .. });
-    if is_visitor || router.directory.is_connected(agent) {
+    if is_visitor || searcher.directory.is_connected(agent) {
         return None;
     }
-    let end = router.directory.absent.last_disconnect(&agent.node()?)?;
+    let end = searcher.directory.absent.last_disconnect(&agent.node()?)?;
     Some(certs::format_utc(end.last_seen()))
 }

@@ -3,7 +3,7 @@
 //! A resumable stream survives the loss of its path: its *origin*, the client's end, repeats a request to resume until
 //! it reaches the agent process that holds the stream. If that process has ended, the origin would try in vain until
 //! its timeout. A proxy cannot distinguish an ended process from a broken path, but a *successor* can: another process
-//! of the same agent on the same host. [`Router::route`] asks one after a request to resume has found no path.
+//! of the same agent on the same host. The router asks one after a request to resume has found no path.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,13 +15,14 @@ use mesh_proto::refusal::Reason;
 use mesh_proto::wire::{Resume, ResumeId, ResumeRequest};
 use tokio::time::Instant;
 
-use crate::router::search::hop::NextHop;
-use crate::router::{DialRequest, Refusal, Router, SearchScope};
+use super::Searcher;
+use crate::router::hop::NextHop;
+use crate::router::{DialRequest, Refusal, SearchScope};
 
 /// The longest wait for the answer. It can be short, because the origin repeats its request.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
-impl Router {
+impl Searcher {
     /// Returns the final refusal of a request to resume, if its process is known to have ended. With `None`, the caller
     /// keeps its own refusal, after which the origin tries again.
     pub(in crate::router) async fn ask_successor(
@@ -32,6 +33,7 @@ impl Router {
         let resume = request.resume().filter(|_| !agent.is_cluster())?;
         // A hop that answers still leads to the process, so it has not ended.
         if !self
+            .finder
             .usable_hops(agent, request, SearchScope::Mesh)
             .is_empty()
         {
@@ -58,8 +60,9 @@ impl Router {
         let hop = NextHop::Agent(successor);
         let mut early = EarlyBytes::default();
         let until = Instant::now() + ANSWER_TIMEOUT;
-        let failure = hop
-            .open(self, &question, until, agent, &mut early)
+        let failure = self
+            .opener
+            .open(&hop, &question, until, agent, &mut early)
             .await
             .err()?;
         // The successor answers `bad_target` if it knows that the process has ended.

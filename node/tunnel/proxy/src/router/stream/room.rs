@@ -10,7 +10,7 @@
 
 use std::fmt::Debug;
 use std::net::IpAddr;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock, Weak};
 
 use futures_util::FutureExt as _;
 use mesh_config::ListenRange;
@@ -18,7 +18,7 @@ use mesh_io::net::BoxFuture;
 use mesh_io::slots::{Application, ApplicationId, Slot, SlotLimit, Slots};
 use mesh_io::tasks::or_pending;
 
-use crate::router::{DialEntry, DialRequest, Router};
+use crate::router::{DialEntry, DialRequest};
 
 /// The router's interface to the ingresses. A `backend` identifies the agents and the target of a site.
 pub(crate) trait MakeRoom: Debug + Send + Sync {
@@ -38,7 +38,19 @@ pub(crate) trait MakeRoom: Debug + Send + Sync {
     ) -> BoxFuture<'static, ()>;
 }
 
-impl Router {
+/// Makes room for the visitors of sites, through the ingresses. Until those are set, it displaces no connection.
+#[derive(Debug, Default)]
+pub(crate) struct RoomMaker {
+    /// The ingresses use the router themselves, so the reference is weak and is set later.
+    ingresses: OnceLock<Weak<dyn MakeRoom>>,
+}
+
+impl RoomMaker {
+    /// Sets the ingresses. Only the first call has an effect.
+    pub(crate) fn set(&self, ingresses: Weak<dyn MakeRoom>) {
+        let _ = self.ingresses.set(ingresses);
+    }
+
     /// Tries to close a connection of another address for the visitor of `request`. Returns whether it did.
     pub(in crate::router) fn free_stream(&self, request: &DialRequest, capacity: usize) -> bool {
         let visit = self.visit(request);
@@ -75,7 +87,7 @@ impl Router {
             .backend
             .filter(|_| is_site_or_forwarded)?;
         Some((
-            self.room.get()?.upgrade()?,
+            self.ingresses.get()?.upgrade()?,
             backend,
             request.extensions.client?,
         ))

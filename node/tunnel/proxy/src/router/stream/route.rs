@@ -1,26 +1,22 @@
 //! The route of an open stream: whether it is silent, and how long data takes between this proxy and the agent.
 //!
 //! A route consists of the first hop ([`NextHop`]), which is a QUIC connection of this proxy, and the *onward* part,
-//! which exists if that hop ends at another proxy. [`Router::route_of`] builds it after the dial. The HTTP ingress
+//! which exists if that hop ends at another proxy. The router builds it after the dial. The HTTP ingress
 //! allows for the route in its timeouts, and `failover.rs` watches it for [silence](mesh_proto::silence): a connection
 //! that is open, but does not answer.
-//!
-//! The route also decides whether a pooled HTTP connection can pass from one site to another ([`Router::movable`]).
 
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::time::Duration;
 
-use mesh_io::slots::SlotLimit;
 use mesh_proto::name::AgentName;
 use mesh_proto::silence::LOOK_INTERVAL;
 use mesh_proto::transport_selection::PacketTransport;
 use mesh_proto::wire::measured::{DialReport, OnwardPath};
 use tokio::time::{sleep, timeout};
 
+use crate::router::hop::NextHop;
+use crate::router::hop::find::HopFinder;
 use crate::router::stream::Stream;
-use crate::router::stream::open::OpenStream;
-use crate::router::{DialRequest, NextHop, Router};
 
 /// An upload up to this size needs about one round trip, whatever the rate. [`StreamRoute::upload_time`] is zero for
 /// it.
@@ -39,28 +35,21 @@ pub(crate) struct StreamRoute {
     pub(crate) direct_peer: Option<SocketAddr>,
 }
 
-impl Router {
-    /// Returns the route of the stream that `request` has opened.
-    pub(crate) fn route_of(&self, request: &DialRequest, stream: &Stream) -> StreamRoute {
-        let agent = self
-            .resolve(&request.agent)
-            .and_then(|destination| destination.name());
+impl StreamRoute {
+    /// Returns the route of a new stream. `agent` is `None` for a target of this proxy.
+    pub(in crate::router) fn new(
+        stream: &Stream,
+        agent: Option<AgentName>,
+        finder: &HopFinder,
+    ) -> Self {
         let (Stream::Tunnel(tunnel), Some(agent)) = (stream, agent) else {
-            return StreamRoute {
+            return Self {
                 direct_peer: stream.direct_peer(),
-                ..StreamRoute::default()
+                ..Self::default()
             };
         };
 
-        // The stream does not store its hop, so this looks for the connection that carries it. That includes the
-        // *superfluous* connections to peers: duplicates that new dials no longer use.
-        let here = self.directory.connections.of(&agent);
-        let peers = std::iter::once_with(|| self.links.including_superfluous()).flatten();
-        let hop = here
-            .into_iter()
-            .map(NextHop::Agent)
-            .chain(peers.map(NextHop::Peer))
-            .find(|hop| tunnel.is_on(hop.connection()));
+        let hop = finder.hop_of(&agent, tunnel);
 
         // `took` is the time from the request to its answer, and `report` has the measurements in that answer.
         let (took, report) = stream.meter().dial();
@@ -71,7 +60,7 @@ impl Router {
             // Its time without the first hop and without the connect to the target is therefore the onward round trip.
             None => took.saturating_sub(report.connect_time + hop.rtt()),
         });
-        StreamRoute {
+        Self {
             hop: hop.zip(Some(agent)),
             direct_peer: None,
             onward_rtt,
@@ -81,36 +70,6 @@ impl Router {
         }
     }
 
-    /// Returns the handle with which [`Self::move_to_site`] can later assign a new stream to another site.
-    ///
-    /// Each stream counts against the stream limit of one site, so an idle HTTP connection must be reassigned before
-    /// another site reuses it. Returns `None` if the stream passes through another proxy, which counts it for the
-    /// original site until it ends.
-    pub(crate) fn movable(&self, stream: &Stream, route: &StreamRoute) -> Option<Arc<OpenStream>> {
-        let is_movable = match stream {
-            Stream::Tunnel(_) => route.first_hop().is_some_and(|hop| !hop.leads_to_proxy()),
-            Stream::Direct(_) => true,
-        };
-        is_movable.then(|| self.streams.find(stream.meter()))?
-    }
-
-    /// Counts an idle stream against the stream limit of the site of `request`. Returns `false` if that site has
-    /// reached its limit.
-    pub(crate) fn move_to_site(
-        &self,
-        stream: &OpenStream,
-        route: &StreamRoute,
-        request: &DialRequest,
-    ) -> bool {
-        let limit = || match route.first_hop() {
-            Some(hop) => hop.stream_limit(self, request, Duration::ZERO),
-            None => SlotLimit::Unlimited,
-        };
-        self.streams.move_to_site(stream, request, limit)
-    }
-}
-
-impl StreamRoute {
     /// Whether the first hop is silent, or is a peer that reports the agent as silent.
     pub(crate) fn is_silent(&self) -> bool {
         self.hop
@@ -183,7 +142,7 @@ impl StreamRoute {
         DialReport { onward, ..report }
     }
 
-    fn first_hop(&self) -> Option<&NextHop> {
+    pub(in crate::router) fn first_hop(&self) -> Option<&NextHop> {
         self.hop.as_ref().map(|(hop, _)| hop)
     }
 }

@@ -1,4 +1,4 @@
-//! Counts the *dials* (requests for a stream) that wait because a connection has reached its `quic.streams_max`.
+//! Counts the dials that wait because a connection has reached its `quic.streams_max`.
 //!
 //! An idle connection in the pool of an HTTP ingress occupies a QUIC stream, and so can block a new dial. A dial
 //! therefore waits for its stream inside [`StreamWaits::during`]. The pools watch the count, and close idle connections
