@@ -21,6 +21,7 @@ use super::sections::renewal::ReplacedCertificates;
 use super::sections::sets::Sets;
 use super::sharing::NamedFiles;
 use super::values::shown_path;
+use crate::full_key::FullKey;
 
 /// The largest file with one entry per line, in bytes: some 30,000 identities.
 pub const LINES_FILE_BYTES_MAX: u64 = 1 << 20;
@@ -117,7 +118,7 @@ impl<'a> Checker<'a> {
         &self.effective
     }
 
-    pub(super) fn written(&self, key: &str) -> Option<&Value> {
+    pub(super) fn written(&self, key: &FullKey) -> Option<&Value> {
         // Without a JSON pointer, whose allocations take a quarter of the time of a large config.
         let mut steps = key.split(['.', '[']);
         steps.try_fold(&self.written, |value, step| match step.strip_suffix(']') {
@@ -126,22 +127,22 @@ impl<'a> Checker<'a> {
         })
     }
 
-    pub(super) fn is_set(&self, key: &str) -> bool {
+    pub(super) fn is_set(&self, key: &FullKey) -> bool {
         self.written(key).is_some()
     }
 
     /// The place of `key`, for an error at another key.
-    pub(super) fn origin(&self, key: &str) -> Origin {
+    pub(super) fn origin(&self, key: &FullKey) -> Origin {
         self.origins.written(key).unwrap_or(Origin::Default)
     }
 
     /// Selects the key at which a conflict between two keys is reported.
-    pub(super) fn first_set<'k>(&self, key: &'k str, other: &'k str) -> &'k str {
+    pub(super) fn first_set<'k>(&self, key: &'k FullKey, other: &'k FullKey) -> &'k FullKey {
         if self.is_set(key) { key } else { other }
     }
 
     /// Returns the length of the list at `key`. A single string becomes a list of one.
-    pub(super) fn list_len(&mut self, key: &str) -> usize {
+    pub(super) fn list_len(&mut self, key: &FullKey) -> usize {
         if let Some(text) = self.written(key).filter(|value| value.is_string()) {
             self.replace(key, Value::Array(vec![text.clone()]));
         }
@@ -151,19 +152,19 @@ impl<'a> Checker<'a> {
     }
 
     /// Sets a key that no layer has set.
-    pub(super) fn set_if_absent(&mut self, key: &str, value: impl Into<Value>) {
+    pub(super) fn set_if_absent(&mut self, key: &FullKey, value: impl Into<Value>) {
         if !self.is_set(key) {
             self.replace(key, value.into());
         }
     }
 
-    pub(super) fn replace(&mut self, key: &str, value: Value) {
+    pub(super) fn replace(&mut self, key: &FullKey, value: Value) {
         set(&mut self.written, &pointer(key), value.clone());
         self.show(key, value);
     }
 
     /// Records the effective value of `key`; null omits it.
-    pub(super) fn show(&mut self, key: &str, value: impl Into<Value>) {
+    pub(super) fn show(&mut self, key: &FullKey, value: impl Into<Value>) {
         set(&mut self.effective, &pointer(key), value.into());
     }
 
@@ -173,8 +174,8 @@ impl<'a> Checker<'a> {
     }
 
     /// Stops the report that `key` is missing.
-    pub(super) fn ignore_missing_key(&mut self, key: &str) {
-        self.report.invalid_keys.insert(key.to_owned());
+    pub(super) fn ignore_missing_key(&mut self, key: &FullKey) {
+        self.report.invalid_keys.insert(key.to_string());
     }
 
     /// Returns the format of a config file.
@@ -189,7 +190,12 @@ impl<'a> Checker<'a> {
     }
 
     /// Reports an error at `key`.
-    pub(super) fn error(&mut self, key: &str, what: impl Into<Remedy>, remedy: impl Into<Remedy>) {
+    pub(super) fn error(
+        &mut self,
+        key: &FullKey,
+        what: impl Into<Remedy>,
+        remedy: impl Into<Remedy>,
+    ) {
         let (place, key) = self.origins.find(key);
         self.report.error(place, &key, what, remedy);
     }
@@ -197,7 +203,7 @@ impl<'a> Checker<'a> {
     /// Reports an error at `key`, and returns `None`.
     pub(super) fn reject<T>(
         &mut self,
-        key: &str,
+        key: &FullKey,
         what: impl Into<Remedy>,
         remedy: impl Into<Remedy>,
     ) -> Option<T> {
@@ -206,7 +212,7 @@ impl<'a> Checker<'a> {
     }
 
     /// Reports that `key` is not set, unless another error explains its absence. Returns `None`.
-    pub(super) fn missing<T>(&mut self, key: &str, remedy: impl Into<Remedy>) -> Option<T> {
+    pub(super) fn missing<T>(&mut self, key: &FullKey, remedy: impl Into<Remedy>) -> Option<T> {
         let (_, shown) = self.origins.find(key);
         let outer = shown
             .match_indices(['.', '['])
@@ -221,19 +227,19 @@ impl<'a> Checker<'a> {
     }
 
     /// Whether the first entry of the list at `key` was left out because of an error.
-    pub(super) fn has_invalid_entry(&self, key: &str) -> bool {
+    pub(super) fn has_invalid_entry(&self, key: &FullKey) -> bool {
         self.report
             .invalid_keys
             .contains(&format!("{}[0]", self.origins.find(key).1))
     }
 
     /// Adds a warning at `key`.
-    pub(super) fn warn(&mut self, key: &str, text: impl Into<Remedy>) {
+    pub(super) fn warn(&mut self, key: &FullKey, text: impl Into<Remedy>) {
         self.warn_of(WarningKind::Other, key, text);
     }
 
     /// Adds a warning that a command can recognize.
-    pub(super) fn warn_of(&mut self, kind: WarningKind, key: &str, text: impl Into<Remedy>) {
+    pub(super) fn warn_of(&mut self, kind: WarningKind, key: &FullKey, text: impl Into<Remedy>) {
         let (place, key) = self.origins.find(key);
         let text = Remedy::from(located(&place, &key, ""))
             .then(text)
@@ -247,7 +253,7 @@ impl<'a> Checker<'a> {
     /// neither start nor load a new deny list.
     pub(super) fn warn_if_expiring(
         &mut self,
-        key: &str,
+        key: &FullKey,
         not_after: i64,
         remedy: impl Into<Remedy>,
     ) {
@@ -267,7 +273,7 @@ impl<'a> Checker<'a> {
     /// Like [`Self::warn_if_expiring`], for a certificate that may be short-lived.
     pub(super) fn warn_if_overdue(
         &mut self,
-        key: &str,
+        key: &FullKey,
         lifetime: expiry::Lifetime,
         remedy: impl Into<Remedy>,
     ) {
@@ -277,7 +283,7 @@ impl<'a> Checker<'a> {
     }
 
     /// Warns if other users of this host can read a secret.
-    pub(super) fn warn_if_readable(&mut self, key: &str, path: &Path) {
+    pub(super) fn warn_if_readable(&mut self, key: &FullKey, path: &Path) {
         if self.named.in_memory(path).is_none()
             && let Some(OtherReaders { who, command }) = input::other_readers(path)
         {
@@ -287,7 +293,7 @@ impl<'a> Checker<'a> {
     }
 
     /// Resolves a path that was written at `key`.
-    pub(super) fn resolve(&self, key: &str, text: &str) -> PathBuf {
+    pub(super) fn resolve(&self, key: &FullKey, text: &str) -> PathBuf {
         self.origins.resolve(key, text)
     }
 
@@ -297,12 +303,17 @@ impl<'a> Checker<'a> {
     }
 
     /// Reads the text file that `key` names.
-    pub(super) fn read_text(&mut self, key: &str, path: &Path, bytes_max: u64) -> Option<String> {
+    pub(super) fn read_text(
+        &mut self,
+        key: &FullKey,
+        path: &Path,
+        bytes_max: u64,
+    ) -> Option<String> {
         self.read(key, path, |files| files.read_text(path, bytes_max))
     }
 
     /// Reads the PEM file that `key` names.
-    pub(super) fn read_pem(&mut self, key: &str, path: &Path) -> Option<Vec<u8>> {
+    pub(super) fn read_pem(&mut self, key: &FullKey, path: &Path) -> Option<Vec<u8>> {
         self.read(key, path, |files| files.read_pem(path, PEM_BYTES_MAX))
     }
 
@@ -310,7 +321,7 @@ impl<'a> Checker<'a> {
     /// remedy for a line that is not `noun`.
     pub(super) fn read_lines<T: Ord>(
         &mut self,
-        key: &str,
+        key: &FullKey,
         path: &Path,
         noun: &str,
         parse: impl Fn(&str) -> Result<T, String>,
@@ -352,7 +363,7 @@ impl<'a> Checker<'a> {
 
     fn read<T: AsRef<[u8]> + From<String>>(
         &mut self,
-        key: &str,
+        key: &FullKey,
         path: &Path,
         from_disk: impl FnOnce(&ConfigFiles) -> Result<T, Unreadable>,
     ) -> Option<T> {

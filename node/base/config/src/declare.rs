@@ -1,6 +1,7 @@
 //! The macros that declare the keys of a section.
 
 use super::checker::Checker;
+use super::full_key::FullKey;
 use super::key::Key;
 
 /// The values of one table of a config, each of which is `None` after an error. Rules between keys
@@ -10,11 +11,13 @@ pub(super) trait Section: 'static {
     fn keys() -> Vec<Key>;
 
     /// Reads all keys of the table at `table`, as in `ingress[0]`.
-    fn read(check: &mut Checker<'_>, table: &str) -> Self;
+    fn read(check: &mut Checker<'_>, table: &FullKey) -> Self;
 }
 
 /// Declares a [`Section`]. Each key is a doc comment and `name: Type => setting`, and becomes a field
 /// with its value and a function that returns its [`Setting`](super::setting::Setting).
+///
+/// Write `field as name: Type` if the key has another name than its field.
 ///
 /// The first paragraph of the comment is a short noun phrase: errors and example files quote it.
 ///
@@ -22,14 +25,16 @@ pub(super) trait Section: 'static {
 /// field of that struct, and needs no other code. The section's module converts and reloads the other keys.
 macro_rules! section {
     ($section:ident, stored in $keys:ident {
-        $($(#[doc = $doc:literal])+ $key:ident: $type:ty $(= $default:expr)? => $setting:expr,)*
+        $($(#[doc = $doc:literal])+ $key:ident $(as $name:ident)?: $type:ty $(= $default:expr)? => $setting:expr,)*
     }) => {
         $crate::declare::section! {
-            $section { $($(#[doc = $doc])+ $key: $type => $setting$(.or($default))?,)* }
+            $section { $($(#[doc = $doc])+ $key $(as $name)?: $type => $setting$(.or($default))?,)* }
         }
         $crate::declare::stored_keys! { $keys from $section { $($($key: $type = $default,)?)* } }
     };
-    ($section:ident { $($(#[doc = $doc:literal])+ $key:ident: $type:ty => $setting:expr,)* }) => {
+    ($section:ident {
+        $($(#[doc = $doc:literal])+ $key:ident $(as $name:ident)?: $type:ty => $setting:expr,)*
+    }) => {
         #[allow(dead_code, reason = "some sections are read key by key")]
         pub(crate) struct $section {
             $(pub(super) $key: Option<$type>,)*
@@ -37,8 +42,17 @@ macro_rules! section {
 
         impl $section {
             $(pub(super) fn $key() -> $crate::setting::Setting<$type> {
-                $setting.declared(stringify!($key), concat!($($doc, "\n"),+))
+                $setting.declared([$(stringify!($name),)? stringify!($key)][0], concat!($($doc, "\n"),+))
             })*
+        }
+
+        impl $crate::full_key::Table for $section {
+            type Section = Self;
+        }
+
+        #[allow(dead_code, private_interfaces, reason = "no rule names most keys")]
+        impl $crate::full_key::Declared<$section> {
+            $($crate::declare::declared_key! { $($name)? $key: $type })*
         }
 
         impl $crate::declare::Section for $section {
@@ -46,9 +60,18 @@ macro_rules! section {
                 vec![$(Self::$key().key,)*]
             }
 
-            fn read(check: &mut $crate::checker::Checker<'_>, table: &str) -> Self {
+            fn read(check: &mut $crate::checker::Checker<'_>, table: &$crate::full_key::FullKey) -> Self {
                 Self { $($key: Self::$key().read(check, table),)* }
             }
+        }
+    };
+}
+
+/// Declares the method by which `key!` finds a key. The first name is that in the file.
+macro_rules! declared_key {
+    ($name:ident $($field:ident)?: $type:ty) => {
+        pub(crate) fn $name(&self) -> $crate::full_key::Declared<$type> {
+            $crate::full_key::Declared(std::marker::PhantomData)
         }
     };
 }
@@ -76,7 +99,7 @@ macro_rules! stored_keys {
             }
 
             /// Reads only these keys of the table at `table`.
-            pub(super) fn read(check: &mut $crate::checker::Checker<'_>, table: &str) -> Option<Self> {
+            pub(super) fn read(check: &mut $crate::checker::Checker<'_>, table: &$crate::full_key::FullKey) -> Option<Self> {
                 $(let $key = $section::$key().read_if_used(check, table);)*
                 Some(Self { $($key: $key?,)* })
             }
@@ -120,7 +143,7 @@ macro_rules! settings {
             $($(#[doc = $req_doc:literal])+ $req:ident: $req_type:ty => $req_setting:expr,)*
         })?
         $(optional {
-            $($(#[doc = $opt_doc:literal])+ $opt:ident: $opt_type:ty = $default:expr => $opt_setting:expr,)*
+            $($(#[doc = $opt_doc:literal])+ $opt:ident $(as $opt_name:ident)?: $opt_type:ty = $default:expr => $opt_setting:expr,)*
         })?
         $(other_keys { $($other_keys:tt)* })?
         $(other_fields { $($(#[$field_doc:meta])+ $field:ident: $field_type:ty,)* })?
@@ -137,7 +160,7 @@ macro_rules! settings {
         $crate::declare::section! {
             $section {
                 $($($(#[doc = $req_doc])+ $req: $req_type => $req_setting,)*)?
-                $($($(#[doc = $opt_doc])+ $opt: $opt_type => $opt_setting.or($default),)*)?
+                $($($(#[doc = $opt_doc])+ $opt $(as $opt_name)?: $opt_type => $opt_setting.or($default),)*)?
                 $($($other_keys)*)?
             }
         }
@@ -179,4 +202,4 @@ macro_rules! settings {
     };
 }
 
-pub(super) use {section, settings, stored_keys};
+pub(super) use {declared_key, section, settings, stored_keys};

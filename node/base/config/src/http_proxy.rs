@@ -14,8 +14,9 @@ use percent_encoding::percent_decode_str;
 
 use super::checker::Checker;
 use super::errors::quoted;
+use crate::full_key::{FullKey, key};
 
-pub(super) const KEY: &str = "quic.http_proxy";
+pub(super) const KEY: &FullKey = &key!(quic.http_proxy);
 
 /// The first of these variables that is not empty applies.
 const PROXY_VARIABLES: [&str; 4] = ["HTTPS_PROXY", "https_proxy", "ALL_PROXY", "all_proxy"];
@@ -115,7 +116,7 @@ impl HttpProxy {
     }
 
     /// Parses the URL at `key`, and reads its password file.
-    pub(super) fn read(check: &mut Checker<'_>, key: &str, text: &str) -> Option<Self> {
+    pub(super) fn read(check: &mut Checker<'_>, key: &FullKey, text: &str) -> Option<Self> {
         let (url, file) = match text.split_once(PASSWORD_FILE) {
             Some((url, file)) => (url, Some(file)),
             None => (text, None),

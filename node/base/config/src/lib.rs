@@ -14,6 +14,7 @@
 //! | `deny_list`, `http_proxy` | the entries of `tls.deny`; the HTTP proxy of a node |
 //! | `cores` | the number of shards that suits the host |
 //! | `declare`, `setting`, `values`, `key` | the parts of a declaration |
+//! | `full_key` | `key!`, with which a rule names a key |
 //! | `load`, `loaded` | loads the sources into settings; the result for programs |
 //! | `layers`, `files`, `include`, `environment`, `origins` | merges the layers, and keeps the origin of each value |
 //! | `input`, `syntax`, `parse` | reads files, and checks syntax, keys and types |
@@ -65,6 +66,7 @@ mod environment;
 mod errors;
 mod files;
 mod filter;
+mod full_key;
 mod http_proxy;
 mod include;
 pub mod input;

@@ -23,6 +23,7 @@ use super::snapshot::{SavedSnapshot, SharedFiles};
 use super::spec::NodeSpec;
 use super::tolerance::LostFile;
 use super::{annotate, environment, http_proxy, include, templates};
+use crate::full_key::FullKey;
 
 /// The sources of a configuration. Each can be absent, but not all of them.
 ///
@@ -98,7 +99,9 @@ impl EffectiveConfig {
         if let Some(origin) = self.origins.written(key) {
             return origin;
         }
-        if let (http_proxy::KEY, Some(variable)) = (key, &self.http_proxy_origin) {
+        if let Some(variable) = &self.http_proxy_origin
+            && key == &**http_proxy::KEY
+        {
             return Origin::Environment {
                 variable: variable.clone(),
             };
@@ -382,7 +385,7 @@ fn check_layers(
     let unreplaced = templates::unreplaced(&values);
     let mut check = Checker::new(values, &origins, &mut report, now);
     for (key, form) in unreplaced {
-        check.placeholder_error(&key, form);
+        check.placeholder_error(&FullKey::found(key), form);
     }
     check.files = files.clone();
     check.main_file = origins.file.as_deref().map(Path::to_owned);

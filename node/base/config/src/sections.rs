@@ -89,6 +89,7 @@ use crate::access::missing_grants::Published;
 use crate::checker::Checker;
 use crate::declare::{Section as _, section};
 use crate::files::ReloadTrigger;
+use crate::full_key::{FullKey, key};
 use crate::key::Shape;
 use crate::role::Role;
 use crate::spec::{NodeSpec, ProxySpec};
@@ -207,16 +208,20 @@ pub(super) fn read(check: &mut Checker<'_>) -> Option<NodeSpec<NodeConfig>> {
     let mut spec = NodeSpec::new(());
     let (role, loaded) = identity::load(check, &mut spec.renewal);
     if role == Some(Role::Proxy) {
-        system::require(check, "role", Feature::Proxy)?;
+        system::require(check, &key!(role), Feature::Proxy)?;
     }
     let credentials = loaded.and_then(|loaded| loaded.for_role(check, role));
-    let quic = RootSection::quic().read(check, "")?;
+    let quic = RootSection::quic().read(check, &FullKey::ROOT)?;
     let transport = TransportSettings::from_section(&quic);
     let quic = quic.validate(check, role);
     let quic_listen = quic.as_ref().map(|quic| quic.listen);
     let common = read_common(check, credentials.clone(), quic, &mut spec);
 
-    check.sets = Arc::new(RootSection::sets().read(check, "")?.validate(check));
+    check.sets = Arc::new(
+        RootSection::sets()
+            .read(check, &FullKey::ROOT)?
+            .validate(check),
+    );
     spec.sets = check.sets.clone();
 
     let mut config = None;
@@ -224,24 +229,30 @@ pub(super) fn read(check: &mut Checker<'_>) -> Option<NodeSpec<NodeConfig>> {
     if should_read(check, Role::Proxy, role) {
         let proxy = read_proxy(check, common.clone(), credentials.as_deref(), &mut spec);
         config = proxy.map(|proxy| NodeConfig::Proxy(Box::new(proxy)));
-        transport.check_urls(check, "proxy.peers");
+        transport.check_urls(check, &key!(proxy.peers));
         listeners = ingress_listeners(check);
     }
     if should_read(check, Role::Agent, role) {
-        let agent = RootSection::agent().read(check, "")?;
-        transport.check_urls(check, "agent.proxies");
-        let services = RootSection::service().read(check, "").unwrap_or_default();
-        let workloads = RootSection::workload().read(check, "").unwrap_or_default();
-        listeners.extend((0..services.len()).map(|index| format!("service[{index}].listen")));
+        let agent = RootSection::agent().read(check, &FullKey::ROOT)?;
+        transport.check_urls(check, &key!(agent.proxies));
+        let services = RootSection::service()
+            .read(check, &FullKey::ROOT)
+            .unwrap_or_default();
+        let workloads = RootSection::workload()
+            .read(check, &FullKey::ROOT)
+            .unwrap_or_default();
+        listeners.extend((0..services.len()).map(|index| key!(service[index].listen)));
         spec.checks = health::validate(check, &services);
-        let kubernetes = RootSection::kubernetes().read(check, "").flatten();
+        let kubernetes = RootSection::kubernetes()
+            .read(check, &FullKey::ROOT)
+            .flatten();
         let kubernetes = kubernetes
             .and_then(|section| section.validate(check))
             .unwrap_or_default();
         if !kubernetes.access.is_empty() {
             ServiceSection::reserve(check, &services, kube::SERVICE, "[[kubernetes.access]]");
         }
-        let sso = RootSection::sso().read(check, "").flatten();
+        let sso = RootSection::sso().read(check, &FullKey::ROOT).flatten();
         if let Some(keys) = sso.as_ref().and_then(SsoKeys::of) {
             keys.validate(check, &services);
             spec.keys.sso = keys;
@@ -262,8 +273,8 @@ pub(super) fn read(check: &mut Checker<'_>) -> Option<NodeSpec<NodeConfig>> {
         (role == Some(Role::Proxy)).then_some(&transport),
     );
     spec.transport = transport;
-    spec.keys.root = RootKeys::read(check, "").unwrap_or_default();
-    spec.renewal.signer = TlsSection::renew().read(check, "tls")?;
+    spec.keys.root = RootKeys::read(check, &FullKey::ROOT).unwrap_or_default();
+    spec.renewal.signer = TlsSection::renew().read(check, &key!(tls))?;
     role.and(config).map(|config| spec.with_base(config))
 }
 
@@ -271,8 +282,12 @@ pub(super) fn read(check: &mut Checker<'_>) -> Option<NodeSpec<NodeConfig>> {
 pub(super) fn read_access(check: &mut Checker<'_>, own: &ProxySpec) -> Option<ProxySpec> {
     let (mut spec, common) = (NodeSpec::new(()), &own.common);
     // They may come from a join file.
-    check.set_if_absent("proxy.peers", own.peers.clone());
-    check.sets = Arc::new(RootSection::sets().read(check, "")?.validate(check));
+    check.set_if_absent(&key!(proxy.peers), own.peers.clone());
+    check.sets = Arc::new(
+        RootSection::sets()
+            .read(check, &FullKey::ROOT)?
+            .validate(check),
+    );
     spec.sets = check.sets.clone();
     let proxy = read_proxy(
         check,
@@ -290,21 +305,21 @@ pub(super) fn read_access(check: &mut Checker<'_>, own: &ProxySpec) -> Option<Pr
     Some(spec.with_base(proxy?))
 }
 
-fn ingress_listeners(check: &mut Checker<'_>) -> Vec<String> {
-    let count = check.list_len("ingress").min(INGRESSES_MAX);
+fn ingress_listeners(check: &mut Checker<'_>) -> Vec<FullKey> {
+    let count = check.list_len(&key!(ingress)).min(INGRESSES_MAX);
     (0..count)
-        .map(|index| format!("ingress[{index}].listen"))
+        .map(|index| key!(ingress[index].listen))
         .collect()
 }
 
 /// Checks that no two listeners have the same port. `transport` is that of a proxy.
 fn check_listeners(
     check: &mut Checker<'_>,
-    mut keys: Vec<String>,
+    mut keys: Vec<FullKey>,
     quic: Option<SocketAddr>,
     transport: Option<&TransportSettings>,
 ) {
-    keys.extend(["metrics.listen".into(), "admin.listen".into()]);
+    keys.extend([key!(metrics.listen), key!(admin.listen)]);
     let ports = written_ports(check, &keys, quic);
     check_conflicts(check, &ports);
     if let Some(transport) = transport {
@@ -319,18 +334,19 @@ fn should_read(check: &mut Checker<'_>, owner: Role, role: Option<Role>) -> bool
     let Some(role) = role else {
         // Check the written sections nevertheless, for errors that do not depend on the role.
         check.ignore_missing_keys();
-        return sections.any(|section| check.is_set(section.name));
+        return sections.any(|section| check.is_set(&FullKey::ROOT.declared(section)));
     };
     for section in sections {
-        if role != owner && check.is_set(section.name) {
+        let key = FullKey::ROOT.declared(section);
+        if role != owner && check.is_set(&key) {
             let header = section.header();
             let what = format!("{header} is for role {owner}, and this node's role is {role}");
-            let remedy = if section.name == "agent" && check.is_set(saved::AGENT_KEY) {
+            let remedy = if key == key!(agent) && check.is_set(saved::AGENT_KEY) {
                 "a proxy has the key proxy.state_dir in place of --state-dir; or correct the role"
             } else {
                 "remove the section, or correct the role"
             };
-            check.error(section.name, what, remedy);
+            check.error(&key, what, remedy);
         }
     }
     role == owner
@@ -342,26 +358,26 @@ fn read_common(
     quic: Option<QuicConfig>,
     spec: &mut NodeSpec<()>,
 ) -> Option<CommonConfig> {
-    let name = RootSection::name().read(check, "");
-    let cluster = RootSection::cluster().read(check, "");
-    let log = RootSection::log().read(check, "")?;
-    let metrics = RootSection::metrics().read(check, "")?;
-    let admin = RootSection::admin().read(check, "")?;
+    let name = RootSection::name().read(check, &FullKey::ROOT);
+    let cluster = RootSection::cluster().read(check, &FullKey::ROOT);
+    let log = RootSection::log().read(check, &FullKey::ROOT)?;
+    let metrics = RootSection::metrics().read(check, &FullKey::ROOT)?;
+    let admin = RootSection::admin().read(check, &FullKey::ROOT)?;
     let metrics = metrics.map_or(Some(None), |metrics| metrics.build().map(Some));
     let admin = admin.map_or(Some(None), |admin| {
-        admin::validate(check, "admin", admin).map(Some)
+        admin::validate(check, &key!(admin), admin).map(Some)
     });
 
     let deny = TlsSection::deny()
-        .read(check, "tls")
+        .read(check, &key!(tls))
         .map(|path| match path {
             Some(path) => denied::load(check, path, credentials.as_deref()).map(Arc::new),
             None => Some(spec.deny.clone()),
         });
 
     let common = CommonConfig::new(credentials?);
-    check_certified(check, "name", name.flatten(), &common.name);
-    check_certified(check, "cluster", cluster.flatten(), &common.cluster);
+    check_certified(check, &key!(name), name.flatten(), &common.name);
+    check_certified(check, &key!(cluster), cluster.flatten(), &common.cluster);
     spec.deny = deny.flatten()?;
     if !check.join_records.is_empty() {
         Arc::make_mut(&mut spec.deny).signed_records = std::mem::take(&mut check.join_records);
@@ -381,24 +397,26 @@ fn read_proxy(
     own: Option<&Credentials>,
     spec: &mut NodeSpec<()>,
 ) -> Option<ProxyConfig> {
-    check.set_if_absent("proxy.group", proxy::DEFAULT_GROUP);
-    let proxy = RootSection::proxy().read(check, "")?;
+    check.set_if_absent(&key!(proxy.group), proxy::DEFAULT_GROUP);
+    let proxy = RootSection::proxy().read(check, &FullKey::ROOT)?;
     proxy.check_rules(check);
-    let store = RootSection::store().read(check, "")?;
+    let store = RootSection::store().read(check, &FullKey::ROOT)?;
     let store = store.map_or(Some(None), |store| store.validate(check, &proxy).map(Some));
     let dial_needs_grant = proxy.dial_needs_grant.unwrap_or_default();
     spec.has_default_identity_limit = !check.is_set(quic::IDENTITY_LIMIT_KEY);
-    let grants = RootSection::grant().read(check, "");
-    let grants = validate_each("grant", grants, |table, grant| grant.validate(check, table));
+    let grants = RootSection::grant().read(check, &FullKey::ROOT);
+    let grants = validate_each(&key!(grant), grants, |table, grant| {
+        grant.validate(check, table)
+    });
     spec.grant_origins = GrantOrigins::new(check, grants.as_deref().unwrap_or_default());
-    let trust = RootSection::trust().read(check, "");
+    let trust = RootSection::trust().read(check, &FullKey::ROOT);
     let trust = trust.and_then(|entries| trust::validate(check, entries, own));
     let clusters = own.zip(trust.as_deref()).map(|(own, trust)| KnownClusters {
         own: &own.identity().cluster,
         trust,
     });
-    let ingresses = RootSection::ingress().read(check, "");
-    let mut ingresses = validate_each("ingress", ingresses, |table, ingress| {
+    let ingresses = RootSection::ingress().read(check, &FullKey::ROOT);
+    let mut ingresses = validate_each(&key!(ingress), ingresses, |table, ingress| {
         let ingress = ingress.validate(check, table)?;
         let Some(clusters) = clusters else {
             return Some(ingress);
@@ -413,7 +431,7 @@ fn read_proxy(
         }
         Some(ingress)
     });
-    let sites = RootSection::site().read(check, "")?;
+    let sites = RootSection::site().read(check, &FullKey::ROOT)?;
     spec.sites = site_table::validate(check, sites, ingresses.as_deref(), clusters);
     if let Some((common, ingresses)) = common.as_ref().zip(ingresses.as_mut()) {
         let served = proxy.serve_config.as_ref().and_then(Option::as_deref);
@@ -453,13 +471,13 @@ fn read_proxy(
 
 /// Validates every table of `list`, also after an error; `validate` gets the full key of the table.
 fn validate_each<S, T>(
-    list: &str,
+    list: &FullKey,
     tables: Option<Vec<S>>,
-    mut validate: impl FnMut(&str, S) -> Option<T>,
+    mut validate: impl FnMut(&FullKey, S) -> Option<T>,
 ) -> Option<Vec<T>> {
     let results: Vec<Option<T>> = (0..)
         .zip(tables?)
-        .map(|(index, table)| validate(&format!("{list}[{index}]"), table))
+        .map(|(index, table)| validate(&list.index(index), table))
         .collect();
     results.into_iter().collect()
 }
@@ -467,7 +485,7 @@ fn validate_each<S, T>(
 /// Checks that a written name equals the one in the certificate, which is the effective one.
 fn check_certified<T: PartialEq + Display>(
     check: &mut Checker<'_>,
-    key: &str,
+    key: &FullKey,
     written: Option<T>,
     certified: &T,
 ) {

@@ -7,12 +7,13 @@ use mesh_proto::remedy::Remedy;
 use serde_json::Value;
 
 use super::checker::Checker;
-use super::key::{Effect, Key, KeyDefault, Shape, full_key};
+use super::key::{Effect, Key, KeyDefault, Shape};
 use super::reload::Reloaded;
 use super::role::Role;
+use crate::full_key::{FullKey, name};
 
 /// Parses the value at a full key. Returns `None` after it has reported an error.
-type Parse<T> = Box<dyn Fn(&mut Checker<'_>, &str, &Key) -> Option<T>>;
+type Parse<T> = Box<dyn Fn(&mut Checker<'_>, &FullKey, &Key) -> Option<T>>;
 
 /// Converts a value for `config show`. `None` leaves it as it was written, and null omits it.
 type Show<T> = Rc<dyn Fn(&T) -> Option<Value>>;
@@ -30,7 +31,7 @@ impl<T: 'static> Setting<T> {
     pub(super) fn new(
         shape: Shape,
         accepts: impl Into<String>,
-        parse: impl Fn(&mut Checker<'_>, &str, &Key) -> Option<T> + 'static,
+        parse: impl Fn(&mut Checker<'_>, &FullKey, &Key) -> Option<T> + 'static,
     ) -> Self {
         let key = Key {
             shape,
@@ -42,7 +43,7 @@ impl<T: 'static> Setting<T> {
 
     fn with_parser(
         key: Key,
-        parse: impl Fn(&mut Checker<'_>, &str, &Key) -> Option<T> + 'static,
+        parse: impl Fn(&mut Checker<'_>, &FullKey, &Key) -> Option<T> + 'static,
     ) -> Self {
         Self {
             key,
@@ -53,8 +54,8 @@ impl<T: 'static> Setting<T> {
     }
 
     /// Reads this key of `table`, and records its effective value. Returns `None` after an error.
-    pub(super) fn read(self, check: &mut Checker<'_>, table: &str) -> Option<T> {
-        let key = full_key(table, self.key.name);
+    pub(super) fn read(self, check: &mut Checker<'_>, table: &FullKey) -> Option<T> {
+        let key = table.declared(&self.key);
         let is_set = check.is_set(&key);
         let value = match self.default {
             Some(default) if !is_set => default,
@@ -71,10 +72,10 @@ impl<T: 'static> Setting<T> {
     }
 
     /// Like [`Self::read`], but returns the default if `table` is an ingress whose kind lacks this key.
-    pub(super) fn read_if_used(self, check: &mut Checker<'_>, table: &str) -> Option<T> {
+    pub(super) fn read_if_used(self, check: &mut Checker<'_>, table: &FullKey) -> Option<T> {
         if self
             .key
-            .is_for_kind(check.written(&full_key(table, "kind")))
+            .is_for_kind(check.written(&table.entry(name!(ingress, kind))))
         {
             self.read(check, table)
         } else {
@@ -102,18 +103,10 @@ impl<T: 'static> Setting<T> {
         }
     }
 
-    /// Sets the name of the field and its doc comment.
-    pub(super) fn declared(mut self, field: &'static str, doc: &'static str) -> Self {
-        if self.key.name.is_empty() {
-            self.key.name = field;
-        }
-        self.key.doc = doc;
-        self
-    }
-
-    /// Sets the name of a key that differs from the name of its field.
-    pub(super) fn named(mut self, name: &'static str) -> Self {
+    /// Sets the name of the key and its doc comment.
+    pub(super) fn declared(mut self, name: &'static str, doc: &'static str) -> Self {
         self.key.name = name;
+        self.key.doc = doc;
         self
     }
 
@@ -184,7 +177,7 @@ impl<T: 'static> Setting<T> {
     /// Converts the value; `convert` gets the full key, for its errors.
     pub(super) fn and_then<U: 'static>(
         self,
-        convert: impl Fn(&mut Checker<'_>, &str, T) -> Option<U> + 'static,
+        convert: impl Fn(&mut Checker<'_>, &FullKey, T) -> Option<U> + 'static,
     ) -> Setting<U> {
         Setting::with_parser(self.key, move |check, key, declared| {
             let value = (self.parse)(check, key, declared)?;
@@ -220,7 +213,7 @@ impl<T: 'static> Setting<T> {
                         remedy,
                     );
                 }
-                Some(count) => (0..count).map(|index| format!("{key}[{index}]")).collect(),
+                Some(count) => (0..count).map(|index| key.index(index)).collect(),
             };
             let entries: Vec<Option<T>> = keys
                 .iter()
@@ -241,7 +234,7 @@ impl<T: 'static> Setting<T> {
                 return check.reject(key, what, "remove those that are not needed");
             }
             let entries = names.into_iter().map(|name| {
-                let key = full_key(key, &name);
+                let key = key.entry(&name);
                 let value = if is_entry_name(&name) {
                     (self.parse)(check, &key, declared)
                 } else {
@@ -261,7 +254,7 @@ impl<T: 'static> Setting<T> {
         let mut list = Setting::new(shape, accepts, move |check, key, declared| {
             // Parse all entries before the first error ends the collection.
             let entries: Vec<Option<T>> = (0..check.list_len(key))
-                .map(|index| (self.parse)(check, &format!("{key}[{index}]"), declared))
+                .map(|index| (self.parse)(check, &key.index(index), declared))
                 .collect();
             entries.into_iter().collect::<Option<Vec<T>>>()
         });

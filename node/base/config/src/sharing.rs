@@ -18,11 +18,12 @@ use super::snapshot::{
 };
 use super::units::format_size;
 use super::{AuthFiles, DenyEntry, ProxyConfig, ProxySpec, sections, templates};
+use crate::full_key::{FullKey, key};
 use mesh_proto::name::Cluster;
 use mesh_proto::remedy::{Format, Remedy};
 
-pub(super) const SERVE_KEY: &str = "proxy.serve_config";
-pub(super) const FOLLOW_KEY: &str = "proxy.follow";
+pub(super) const SERVE_KEY: &FullKey = &key!(proxy.serve_config);
+pub(super) const FOLLOW_KEY: &FullKey = &key!(proxy.follow);
 
 /// The limit for the texts of a snapshot, in bytes. JSON may double them.
 const TEXTS_BYTES_MAX: usize = 24 << 20;
@@ -130,11 +131,11 @@ impl Checker<'_> {
         self.named.is_recorded = self.is_set(SERVE_KEY) || self.is_set(FOLLOW_KEY);
         if let Some(copy) = &copy {
             for (key, is_strict) in [
-                ("proxy.dial_needs_grant", copy.dial_needs_grant),
-                ("proxy.read_needs_grant", copy.read_needs_grant),
+                (key!(proxy.dial_needs_grant), copy.dial_needs_grant),
+                (key!(proxy.read_needs_grant), copy.read_needs_grant),
             ] {
                 if is_strict {
-                    self.replace(key, true.into());
+                    self.replace(&key, true.into());
                 }
             }
         }
@@ -153,13 +154,13 @@ impl Checker<'_> {
     }
 
     /// Whether a follower has `key` from its source, which has checked it by the rules of its own version.
-    pub(super) fn is_from_snapshot(&self, key: &str) -> bool {
+    pub(super) fn is_from_snapshot(&self, key: &FullKey) -> bool {
         let is_copied = |file: &Path| file.starts_with(COPY_DIR);
         self.named.copy.is_some() && is_in(&self.origins.find(key).0, &is_copied)
     }
 
     /// Whether `key` is from a snapshot, or from a file in `served`, the directory of a source.
-    pub(super) fn is_shared(&self, key: &str, served: Option<&Path>) -> bool {
+    pub(super) fn is_shared(&self, key: &FullKey, served: Option<&Path>) -> bool {
         match served {
             Some(directory) => is_in(&self.origins.find(key).0, &|file| {
                 is_inside(directory, file)
@@ -169,7 +170,7 @@ impl Checker<'_> {
     }
 
     /// Records a resolved path. If a file of the copy names it, returns its place in the copy.
-    pub(super) fn confine(&mut self, key: &str, path: PathBuf) -> Option<PathBuf> {
+    pub(super) fn confine(&mut self, key: &FullKey, path: PathBuf) -> Option<PathBuf> {
         if let Some(copy) = &self.named.copy
             && self.is_from_snapshot(key)
         {
@@ -179,7 +180,7 @@ impl Checker<'_> {
             };
         }
         if self.named.is_recorded {
-            self.named.paths.push((key.to_owned(), path.clone()));
+            self.named.paths.push((key.to_string(), path.clone()));
         }
         Some(path)
     }
@@ -389,7 +390,7 @@ impl ProxySpec {
         let unreplaced = templates::unreplaced(&values);
         let mut check = Checker::new(values, &origins, &mut report, now);
         for (key, form) in unreplaced {
-            check.placeholder_error(&key, form);
+            check.placeholder_error(&FullKey::found(key), form);
         }
         check.begin_sharing(Some(copy.clone()));
         (check.named.texts, check.named.is_repeated) = (own.named.clone(), true);

@@ -17,6 +17,7 @@ use super::errors::{ConfigError, Place, Report};
 use super::input;
 use super::snapshot::COPY_DIR;
 use super::templates::{self, Form};
+use crate::full_key::FullKey;
 
 /// An error that is not among the errors of its [`Report`] before [`Report::refuse_tolerable`].
 #[derive(Debug, Clone)]
@@ -56,30 +57,35 @@ impl LostFile {
 
 impl Checker<'_> {
     /// Records the file that `key` names if it is a [`LostFile`].
-    pub(super) fn record_if_lost(&mut self, key: &str, path: &Path, bytes_max: u64) {
+    pub(super) fn record_if_lost(&mut self, key: &FullKey, path: &Path, bytes_max: u64) {
         let is_blank =
             || input::read_text(path, bytes_max).is_ok_and(|text| text.trim().is_empty());
         if key.starts_with("sso.") && (input::exists(path) == Some(false) || is_blank()) {
             self.report.lost_files.push(LostFile {
-                key: key.to_owned(),
+                key: key.to_string(),
                 path: path.to_owned(),
             });
         }
     }
 
     /// Reports a tolerable error at `key`.
-    pub(super) fn tolerable_error(&mut self, key: &str, what: String, remedy: impl Into<Remedy>) {
+    pub(super) fn tolerable_error(
+        &mut self,
+        key: &FullKey,
+        what: String,
+        remedy: impl Into<Remedy>,
+    ) {
         self.add_tolerable(key, what, remedy, false);
     }
 
     /// Reports the placeholder in the value of `key`.
-    pub(super) fn placeholder_error(&mut self, key: &str, form: Form) {
+    pub(super) fn placeholder_error(&mut self, key: &FullKey, form: Form) {
         let what = format!("has {form}, which the node does not replace");
         self.add_tolerable(key, what, templates::VALUE_REMEDY, true);
     }
 
     /// Reports a placeholder in `secret`, the content of the file that `key` names.
-    pub(super) fn check_secret(&mut self, key: &str, path: &Path, secret: &str) {
+    pub(super) fn check_secret(&mut self, key: &FullKey, path: &Path, secret: &str) {
         if let Some(form) = templates::in_secret(secret) {
             let what = format!("{} has {form}", path.display());
             self.tolerable_error(key, what, templates::SECRET_REMEDY);
@@ -88,7 +94,7 @@ impl Checker<'_> {
 
     fn add_tolerable(
         &mut self,
-        key: &str,
+        key: &FullKey,
         what: String,
         remedy: impl Into<Remedy>,
         is_cause: bool,
@@ -97,7 +103,7 @@ impl Checker<'_> {
         let error = self.report.new_error(place, &written_key, what, remedy);
         self.report.tolerable.push(Tolerable {
             error,
-            key: key.to_owned(),
+            key: key.to_string(),
             is_cause,
         });
     }

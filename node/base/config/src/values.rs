@@ -22,6 +22,7 @@ use super::key::Shape;
 use super::setting::Setting;
 use super::syntax::{BACKSLASH_REMEDY, escaped_separator, has_escaped_separator};
 use super::units::{UnitError, format_duration, format_size, parse_duration, parse_size};
+use crate::full_key::FullKey;
 
 pub(super) const KIB: u64 = 1 << 10;
 pub(super) const MIB: u64 = 1 << 20;
@@ -117,7 +118,7 @@ fn bounded<T: PartialOrd + Copy + 'static>(
 /// A string that `parse` converts; it gets the full key and the string.
 pub(super) fn string<T: 'static>(
     accepts: &str,
-    parse: impl Fn(&mut Checker<'_>, &str, &str) -> Option<T> + 'static,
+    parse: impl Fn(&mut Checker<'_>, &FullKey, &str) -> Option<T> + 'static,
 ) -> Setting<T> {
     Setting::new(Shape::String, accepts, move |check, key, _| {
         let text = check.written(key)?.as_str()?.to_owned();
@@ -177,7 +178,7 @@ pub(super) fn word<T: Copy + PartialEq + 'static, const N: usize>(
 /// Returns the position of `text` in `known`, or reports the word that was probably meant.
 pub(super) fn find_word(
     check: &mut Checker<'_>,
-    key: &str,
+    key: &FullKey,
     text: &str,
     known: &[&str],
 ) -> Option<usize> {
@@ -247,7 +248,7 @@ pub(super) fn listen_address() -> Setting<SocketAddr> {
 
 pub(super) fn parse_listen_address(
     check: &mut Checker<'_>,
-    key: &str,
+    key: &FullKey,
     text: &str,
 ) -> Option<SocketAddr> {
     text.parse().ok().or_else(|| {
@@ -310,7 +311,11 @@ pub(super) fn address_list(address: Setting<String>, max: usize) -> Setting<Vec<
 }
 
 /// An address that no client can dial is only a warning, because the node may have others.
-pub(super) fn parse_dial_address(check: &mut Checker<'_>, key: &str, text: &str) -> Option<String> {
+pub(super) fn parse_dial_address(
+    check: &mut Checker<'_>,
+    key: &FullKey,
+    text: &str,
+) -> Option<String> {
     if text.contains("://") {
         return match text.parse::<DialAddress>() {
             Ok(url) => Some(url.to_string()),
@@ -361,7 +366,7 @@ pub(super) fn network() -> Setting<IpNet> {
     string("network", parse_network).shown(IpNet::to_string)
 }
 
-fn parse_network(check: &mut Checker<'_>, key: &str, text: &str) -> Option<IpNet> {
+fn parse_network(check: &mut Checker<'_>, key: &FullKey, text: &str) -> Option<IpNet> {
     let remedy = match text.parse::<IpAddr>().map(IpNet::from).or_else(|_| text.parse::<IpNet>()) {
         Err(_) => "write an IP address or a network without a port, as in \"10.0.0.0/24\" or \"fd00::/64\"".to_owned(),
         Ok(network) if network.addr() != network.addr().to_canonical() => "write it as IPv4".to_owned(),
@@ -381,7 +386,7 @@ pub(super) fn allow_list() -> Setting<AllowList> {
         .and_then(|check, key, rules| {
             for (index, rule) in rules.iter().enumerate() {
                 if let Some(warning) = allow_rule_warning(rule) {
-                    check.warn_of(WarningKind::AllowRule, &format!("{key}[{index}]"), &warning);
+                    check.warn_of(WarningKind::AllowRule, &key.index(index), &warning);
                 }
             }
             Some(AllowList(rules))

@@ -15,6 +15,7 @@ use mesh_proto::site::SiteTable;
 use super::entrances::entrances;
 use super::{Credential, Entrance};
 use crate::checker::Checker;
+use crate::full_key::{FullKey, key};
 use crate::{IngressConfig, KnownClusters, ProxySpec, Site, WarningKind};
 
 /// The most entries in a list of a suggested grant, so that the grant fits into a warning.
@@ -54,7 +55,7 @@ impl<'a> Published<'a> {
         };
         let first_key = self.key_of(*first);
         let mut warn =
-            |key: &str, text: Remedy| check.warn_of(WarningKind::MissingGrant, key, text);
+            |key: &FullKey, text: Remedy| check.warn_of(WarningKind::MissingGrant, key, text);
         for (entrance, grant) in missing.iter().take(WARNINGS_MAX) {
             let clients = match entrance.site() {
                 Some(site) => format!("the visitors of {}", site.label),
@@ -195,10 +196,10 @@ impl<'a> Published<'a> {
     }
 
     /// Returns the config key of the entrance's ingress.
-    fn key_of(self, entrance: Entrance<'_>) -> String {
+    fn key_of(self, entrance: Entrance<'_>) -> FullKey {
         let mut ingresses = self.ingresses.iter();
         let index = ingresses.position(|ingress| std::ptr::eq(ingress, entrance.ingress));
-        format!("ingress[{}]", index.unwrap_or_default())
+        key!(ingress[index.unwrap_or_default()])
     }
 }
 

@@ -12,7 +12,8 @@ use data_encoding::HEXLOWER;
 use serde_json::{Map, Value};
 
 use crate::checker::Checker;
-use crate::key::{Key, KeyDefault, Shape, full_key};
+use crate::full_key::{FullKey, key};
+use crate::key::{Key, KeyDefault, Shape};
 use crate::secret::{Digest, digest_of};
 use crate::sections::ROOT;
 
@@ -42,37 +43,108 @@ enum Treatment {
     Url,
 }
 
+/// The keys that do not count as a whole.
+const TREATMENTS: &[(Treatment, &[FullKey])] = &[
+    (
+        Treatment::Omitted,
+        &[
+            // The identity, and the node's own addresses and directory.
+            key!(name),
+            key!(cluster),
+            key!(join),
+            key!(tls.ca),
+            key!(tls.cert),
+            key!(tls.key),
+            key!(kubernetes.secret),
+            key!(quic.listen),
+            key!(quic.advertise),
+            key!(quic.peer_advertise),
+            key!(proxy.peers),
+            key!(proxy.state_dir),
+            key!(agent.state_dir),
+            // The places from which the other keys come.
+            key!(include),
+            key!(proxy.serve_config),
+            key!(proxy.follow),
+            // The parent module takes these from the settings in force.
+            key!(grant),
+            key!(sets),
+            key!(tls.deny),
+            key!(proxy.expected_agents_file),
+            key!(proxy.dial_needs_grant),
+            key!(proxy.read_needs_grant),
+        ],
+    ),
+    (
+        Treatment::Unordered,
+        &[
+            key!(ingress),
+            key!(site),
+            key!(service),
+            key!(trust),
+            key!(trust.allow),
+            key!(proxy.allow),
+            key!(agent.allow),
+        ],
+    ),
+    (
+        Treatment::Presence,
+        &[
+            // Each host can have its own certificates, and the other files have secrets.
+            key!(log.file),
+            key!(ingress.tls.cert),
+            key!(ingress.tls.key),
+            key!(ingress.tls.eab_key_file),
+            key!(sso.client_secret_file),
+            key!(sso.web_client_secret_file),
+            key!(sso.ssh_ca_file),
+            // The parent module adds the tokens' names and the authorities that are in force.
+            key!(admin.auth.tokens_file),
+            key!(ingress.auth.tokens_file),
+            key!(site.auth.tokens_file),
+            key!(ingress.auth.client_ca),
+            key!(site.auth.client_ca),
+        ],
+    ),
+    (
+        Treatment::Contents,
+        &[
+            key!(trust.ca),
+            key!(ingress.upstream_ca),
+            key!(ingress.error_page),
+            key!(ingress.tls.acme_ca),
+            key!(sso.ca),
+            key!(sso.workload.jwks_file),
+        ],
+    ),
+    (
+        Treatment::Names,
+        &[
+            // It is not meant for secrets, but a variable such as DATABASE_URL easily has a password.
+            key!(workload.env),
+        ],
+    ),
+    (
+        Treatment::Port,
+        &[
+            key!(ingress.listen),
+            key!(site.ingresses),
+            key!(service.listen),
+        ],
+    ),
+    (
+        Treatment::Exposure,
+        &[key!(metrics.listen), key!(admin.listen)],
+    ),
+    (Treatment::Off, &[key!(quic.websocket_listen)]),
+    (Treatment::Url, &[key!(store.url), key!(quic.http_proxy)]),
+];
+
 impl Treatment {
     /// `key` has no indexes, as in `ingress.listen`.
-    fn of(key: &str) -> Self {
-        match key {
-            // The identity, and the node's own addresses and directory.
-            "name" | "cluster" | "join" | "tls.ca" | "tls.cert" | "tls.key" | "kubernetes.secret"
-            | "quic.listen" | "quic.advertise" | "quic.peer_advertise" | "proxy.peers"
-            | "proxy.state_dir" | "agent.state_dir"
-            // The places from which the other keys come.
-            | "include" | "proxy.serve_config" | "proxy.follow"
-            // The parent module takes these from the settings in force.
-            | "grant" | "sets" | "tls.deny" | "proxy.expected_agents_file" | "proxy.dial_needs_grant"
-            | "proxy.read_needs_grant" => Self::Omitted,
-            "ingress" | "site" | "service" | "trust" | "trust.allow" | "proxy.allow"
-            | "agent.allow" => Self::Unordered,
-            // Each host can have its own certificates, and the other files have secrets.
-            "log.file" | "ingress.tls.cert" | "ingress.tls.key" | "ingress.tls.eab_key_file"
-            | "sso.client_secret_file" | "sso.web_client_secret_file" | "sso.ssh_ca_file"
-            // The parent module adds the tokens' names and the authorities that are in force.
-            | "admin.auth.tokens_file" | "ingress.auth.tokens_file" | "site.auth.tokens_file"
-            | "ingress.auth.client_ca" | "site.auth.client_ca" => Self::Presence,
-            "trust.ca" | "ingress.upstream_ca" | "ingress.error_page" | "ingress.tls.acme_ca"
-            | "sso.ca" | "sso.workload.jwks_file" => Self::Contents,
-            // It is not meant for secrets, but a variable such as DATABASE_URL easily has a password.
-            "workload.env" => Self::Names,
-            "ingress.listen" | "site.ingresses" | "service.listen" => Self::Port,
-            "metrics.listen" | "admin.listen" => Self::Exposure,
-            "quic.websocket_listen" => Self::Off,
-            "store.url" | "quic.http_proxy" => Self::Url,
-            _ => Self::Whole,
-        }
+    fn of(key: &FullKey) -> Self {
+        let row = TREATMENTS.iter().find(|(_, keys)| keys.contains(key));
+        row.map_or(Self::Whole, |(treatment, _)| *treatment)
     }
 }
 
@@ -80,8 +152,9 @@ impl Treatment {
 pub(super) fn digest(check: &Checker<'_>, is_selected: impl Fn(&str) -> bool) -> Digest {
     let mut root = Map::new();
     for key in ROOT.keys().iter().filter(|key| is_selected(key.name)) {
-        let written = check.written(key.name).unwrap_or(&Value::Null);
-        let reduced = reduce(check, key.name, key, written, &check.effective()[key.name]);
+        let name = FullKey::ROOT.declared(key);
+        let written = check.written(&name).unwrap_or(&Value::Null);
+        let reduced = reduce(check, &name, key, written, &check.effective()[key.name]);
         root.extend(reduced.map(|value| (key.name.to_owned(), value)));
     }
     digest_of(Value::Object(root).to_string().as_bytes())
@@ -90,7 +163,7 @@ pub(super) fn digest(check: &Checker<'_>, is_selected: impl Fn(&str) -> bool) ->
 /// Returns `None` if the key does not count. `name` is its full name without indexes.
 fn reduce(
     check: &Checker<'_>,
-    name: &str,
+    name: &FullKey,
     key: &Key,
     written: &Value,
     effective: &Value,
@@ -123,7 +196,7 @@ fn reduce(
 
 fn reduce_table(
     check: &Checker<'_>,
-    table: &str,
+    table: &FullKey,
     shape: &Shape,
     written: &Value,
     effective: &Value,
@@ -131,7 +204,7 @@ fn reduce_table(
     let mut reduced = Map::new();
     for key in shape.keys() {
         if let Some(written) = written.get(key.name) {
-            let name = full_key(table, key.name);
+            let name = table.declared(key);
             let value = reduce(check, &name, key, written, &effective[key.name]);
             reduced.extend(value.map(|value| (key.name.to_owned(), value)));
         }

@@ -9,6 +9,7 @@ use toml::de::DeTable;
 use super::NameKind;
 use crate::checker::Checker;
 use crate::files::resolved;
+use crate::full_key::key;
 use crate::input;
 use crate::key::full_key;
 use crate::last_read::access;
@@ -57,7 +58,7 @@ pub(crate) fn check_unread(check: &mut Checker<'_>) {
                 "{} is not applied, because only the .toml files of a directory are read",
                 file.display()
             );
-            check.tolerable_error("include", what, REMEDY);
+            check.tolerable_error(&key!(include), what, REMEDY);
         }
     }
 }

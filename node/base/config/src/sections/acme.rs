@@ -15,6 +15,7 @@ use super::proxy::ProxySection;
 use super::site::{Site, SiteScheme};
 use crate::checker::Checker;
 use crate::errors::quoted;
+use crate::full_key::{FullKey, key};
 
 /// The authority from which a proxy orders certificates.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -75,7 +76,7 @@ pub(super) fn check_rules(
     let mut first = None;
     for (index, ingress) in ingresses.iter().enumerate() {
         let Some(acme) = &ingress.acme else { continue };
-        let key = format!("ingress[{index}].tls");
+        let key = key!(ingress[index].tls);
         if !ingress.serves_sites() {
             check.error(
                 &key,
@@ -131,7 +132,11 @@ pub(super) fn check_rules(
 }
 
 /// Returns the URL of a directory.
-pub(super) fn parse_directory(check: &mut Checker<'_>, key: &str, text: &str) -> Option<String> {
+pub(super) fn parse_directory(
+    check: &mut Checker<'_>,
+    key: &FullKey,
+    text: &str,
+) -> Option<String> {
     if text == "letsencrypt" {
         return Some(instant_acme::LetsEncrypt::Production.url().to_owned());
     }
@@ -151,7 +156,7 @@ pub(super) fn parse_directory(check: &mut Checker<'_>, key: &str, text: &str) ->
     check.reject(key, "is not an ACME directory", "write \"letsencrypt\", or an https URL without a password, as in \"https://ca.example.com/directory\"")
 }
 
-pub(super) fn parse_contact(check: &mut Checker<'_>, key: &str, text: &str) -> Option<String> {
+pub(super) fn parse_contact(check: &mut Checker<'_>, key: &FullKey, text: &str) -> Option<String> {
     let is_valid = text.split_once('@').is_some_and(|(user, host)| {
         !user.is_empty()
             && user
@@ -169,7 +174,7 @@ pub(super) fn parse_contact(check: &mut Checker<'_>, key: &str, text: &str) -> O
     )
 }
 
-pub(super) fn parse_kid(check: &mut Checker<'_>, key: &str, text: &str) -> Option<String> {
+pub(super) fn parse_kid(check: &mut Checker<'_>, key: &FullKey, text: &str) -> Option<String> {
     if !text.is_empty() && text.trim() == text {
         return Some(text.to_owned());
     }
@@ -181,7 +186,7 @@ pub(super) fn parse_kid(check: &mut Checker<'_>, key: &str, text: &str) -> Optio
 }
 
 /// Authorities use both alphabets of base64, with and without padding.
-pub(super) fn decode_key(check: &mut Checker<'_>, key: &str, text: &str) -> Option<Vec<u8>> {
+pub(super) fn decode_key(check: &mut Checker<'_>, key: &FullKey, text: &str) -> Option<Vec<u8>> {
     let text = text
         .trim_end_matches('=')
         .replace('+', "-")

@@ -10,6 +10,7 @@ use super::auth::{IngressAuth, load_tokens};
 use crate::checker::Checker;
 use crate::declare::{section, settings};
 use crate::errors::quoted;
+use crate::full_key::{FullKey, Table, key, name};
 use crate::key::full_key;
 use crate::reload::Reloaded;
 use crate::role::Role;
@@ -63,6 +64,10 @@ settings! {
     }
 }
 
+impl Table for IngressAuth {
+    type Section = AdminAuthSection;
+}
+
 section! {
     AdminAuthSection {
         /// A file with lines `name:token`.
@@ -98,7 +103,7 @@ impl AdminConfig {
     pub(super) fn reload(&self, new: &mut Self, table: &str, report: &mut Reloaded) {
         self.reload_keys(new, table, report);
         if self.auth != new.auth {
-            report.changed.push(full_key(table, "auth"));
+            report.changed.push(full_key(table, name!(admin, auth)));
         }
     }
 }
@@ -106,13 +111,13 @@ impl AdminConfig {
 /// Requires authentication on an address that other hosts can reach.
 pub(super) fn validate(
     check: &mut Checker<'_>,
-    table: &str,
+    table: &FullKey,
     section: AdminSection,
 ) -> Option<AdminConfig> {
     if let Some(AdminListen::Tcp(address)) = section.listen
         && !is_loopback(address)
     {
-        let key = full_key(table, "listen");
+        let key = key!(table as admin, listen);
         if section.auth == Some(IngressAuth::Open) {
             return check.reject(
                 &key,
@@ -125,7 +130,7 @@ pub(super) fn validate(
     }
     let auth = section.auth.clone()?;
     if matches!(section.listen, Some(AdminListen::Unix(_))) && auth != IngressAuth::Open {
-        check.warn(&full_key(table, "auth"), "has no effect on a Unix socket, which only its owner can open: remove it, or listen on a TCP address");
+        check.warn(&key!(table as admin, auth), "has no effect on a Unix socket, which only its owner can open: remove it, or listen on a TCP address");
     }
     section.build(auth)
 }
@@ -137,7 +142,7 @@ fn admin_address() -> Setting<AdminListen> {
     })
 }
 
-fn parse_admin_address(check: &mut Checker<'_>, key: &str, text: &str) -> Option<AdminListen> {
+fn parse_admin_address(check: &mut Checker<'_>, key: &FullKey, text: &str) -> Option<AdminListen> {
     let Some(path) = text.strip_prefix("unix:") else {
         return parse_listen_address(check, key, text).map(AdminListen::Tcp);
     };

@@ -20,6 +20,7 @@ use crate::WarningKind;
 use crate::checker::Checker;
 use crate::declare::settings;
 use crate::errors::quoted;
+use crate::full_key::{FullKey, key, name};
 use crate::key::Effect;
 use crate::reload::Reloaded;
 use crate::role::Role;
@@ -161,7 +162,7 @@ impl ServiceSection {
         let has_name = |service: &Self| service.name.as_ref().is_some_and(|it| it.as_str() == name);
         if let Some(index) = services.iter().position(has_name) {
             check.error(
-                &format!("service[{index}].name"),
+                &key!(service[index].name),
                 format!("\"{name}\" is reserved for {section}"),
                 "choose another name",
             );
@@ -196,7 +197,7 @@ impl AgentSection {
     ) -> Option<AgentConfig> {
         check_unique_names(
             check,
-            "service",
+            &key!(service),
             services.iter().map(|service| &service.name),
         );
         let services: Vec<_> = services.into_iter().map(ServiceSection::build).collect();
@@ -212,24 +213,28 @@ impl AgentSection {
             if address.protocol == IpProtocol::Udp && matches!(address.target, Target::Unix(_)) {
                 let what = "is a Unix socket, and the protocol is udp";
                 check.error(
-                    &format!("service[{index}].address"),
+                    &key!(service[index].address),
                     what,
                     "write host:port, or another protocol",
                 );
-            } else if !check.is_set("agent.allow") {
+            } else if !check.is_set(&key!(agent.allow)) {
                 // The text of a target is the rule that permits only that target.
                 allow.0.extend(address.to_string().parse::<AllowRule>());
             } else if !may_permit(allow, address) {
                 check.error(
-                    &format!("service[{index}].address"),
+                    &key!(service[index].address),
                     format!("\"{address}\" is not permitted by agent.allow"),
                     format!("add \"{address}\" to agent.allow"),
                 );
             }
         }
-        check.show("agent.allow", strings(&allow.0));
-        if allow.0.is_empty() && !check.is_set("kubernetes.access") {
-            check.warn_of(WarningKind::NoTargets, "agent.allow", NO_TARGETS_WARNING);
+        check.show(&key!(agent.allow), strings(&allow.0));
+        if allow.0.is_empty() && !check.is_set(&key!(kubernetes.access)) {
+            check.warn_of(
+                WarningKind::NoTargets,
+                &key!(agent.allow),
+                NO_TARGETS_WARNING,
+            );
         }
         let common = CommonConfig {
             drain_deadline: self.drain_deadline?,
@@ -241,7 +246,7 @@ impl AgentSection {
 
 pub(super) fn check_unique_names<'a, T: Ord + std::fmt::Display + 'a>(
     check: &mut Checker<'_>,
-    list: &str,
+    list: &FullKey,
     names: impl Iterator<Item = &'a Option<T>>,
 ) {
     let mut indexes = BTreeMap::new();
@@ -250,7 +255,7 @@ pub(super) fn check_unique_names<'a, T: Ord + std::fmt::Display + 'a>(
             && let Some(first) = indexes.insert(name, index)
         {
             check.error(
-                &format!("{list}[{index}].name"),
+                &list.index(index).entry(name!(service, name)),
                 format!("\"{name}\" is the name of {list}[{first}] too"),
                 format!("give every {list} a name of its own"),
             );
@@ -269,7 +274,7 @@ fn may_permit(allow: &AllowList, DialTarget { protocol, target }: &DialTarget) -
 /// Rejects a list in which no address can be dialled.
 fn require_dialable(
     check: &mut Checker<'_>,
-    key: &str,
+    key: &FullKey,
     proxies: Vec<String>,
 ) -> Option<Vec<String>> {
     if proxies.iter().any(|text| undialable(text).is_none()) {
@@ -277,7 +282,7 @@ fn require_dialable(
     }
     let first = proxies.first()?;
     let what = format!("{} cannot be dialled", quoted(first));
-    check.reject(&format!("{key}[0]"), what, undialable(first)?)
+    check.reject(&key.index(0), what, undialable(first)?)
 }
 
 fn service_address() -> Setting<Target> {

@@ -7,7 +7,7 @@ use mesh_proto::{AgentRef, Cluster};
 
 use super::backend::{AgentSelector, KnownClusters, parse_agents};
 use crate::checker::Checker;
-use crate::key::full_key;
+use crate::full_key::{FullKey, key};
 use crate::setting::Setting;
 use crate::values::{string, word};
 use crate::{IngressProtocol, ProxySpec, UdpSpec};
@@ -110,14 +110,14 @@ impl KnownClusters<'_> {
     pub(super) fn check_choice(
         self,
         check: &mut Checker<'_>,
-        table: &str,
+        table: &FullKey,
         choice: AgentChoice<'_>,
     ) {
         self.check_agents(check, table, choice.agents);
         let Some(standby) = choice.standby else {
             return;
         };
-        let key = full_key(table, "standby");
+        let key = key!(table as site, standby);
         let is_local = |agents: &AgentSelector| match agents {
             AgentSelector::One(agent) => agent.local_name(self.own).is_some(),
             AgentSelector::Pattern(_) => true,

@@ -16,6 +16,7 @@ use super::login::{LoginService, parse_field_name, parse_url};
 use super::site_auth::SsoAuth;
 use crate::checker::Checker;
 use crate::declare::section;
+use crate::full_key::{FullKey, key};
 use crate::secret::{TOKENS_FILE_BYTES_MAX, TokenTable, placeholder_faults, quoted_lines};
 use crate::values::{flag, path, string};
 
@@ -122,26 +123,29 @@ impl IngressAuthSection {
     pub(super) fn into_method(
         self,
         check: &mut Checker<'_>,
-        table: &str,
+        table: &FullKey,
         is_open: bool,
     ) -> Option<AuthMethod> {
-        let key = |name: &str| format!("{table}.{name}");
         if is_open {
-            return check.reject(&key("open"), "contradicts auth", "remove one of the two");
+            return check.reject(
+                &key!(table as ingress, open),
+                "contradicts auth",
+                "remove one of the two",
+            );
         }
         let copy_headers = self.copy_headers?;
         if self.users? {
             let has_file = self.tokens_file?.or(self.client_ca?).is_some();
             if has_file || self.forward_auth?.is_some() || !copy_headers.is_empty() {
                 let what = "names both users and another method";
-                return check.reject(&key("auth"), what, "keep only one");
+                return check.reject(&key!(table as ingress, auth), what, "keep only one");
             }
             return Some(AuthMethod::Users);
         }
         if let Some(url) = self.forward_auth? {
             if self.tokens_file?.or(self.client_ca?).is_some() {
                 let what = "names both forward_auth and another method";
-                return check.reject(&key("auth"), what, "keep only one");
+                return check.reject(&key!(table as ingress, auth), what, "keep only one");
             }
             return Some(AuthMethod::Login(Arc::new(LoginService {
                 url,
@@ -150,15 +154,19 @@ impl IngressAuthSection {
         }
         if !copy_headers.is_empty() {
             let remedy = "add the URL of the login service, or remove this key";
-            return check.reject(&key("auth.copy_headers"), "needs forward_auth", remedy);
+            return check.reject(
+                &key!(table as ingress, auth.copy_headers),
+                "needs forward_auth",
+                remedy,
+            );
         }
         match (self.tokens_file?, self.client_ca?) {
             (Some(_), Some(_)) => {
                 let what = "names both tokens_file and client_ca";
-                check.reject(&key("auth"), what, "remove one of the two")
+                check.reject(&key!(table as ingress, auth), what, "remove one of the two")
             }
             (None, None) => check.missing(
-                &key("auth.tokens_file"),
+                &key!(table as ingress, auth.tokens_file),
                 Remedy::from("write ").then(auth_forms()),
             ),
             (Some(path), None) => Some(AuthMethod::File(AuthFile::Tokens(path))),
@@ -174,12 +182,14 @@ impl AuthFile {
     }
 
     /// Loads the file for the ingress or site at `table`.
-    pub(super) fn load(&self, check: &mut Checker<'_>, table: &str) -> Option<IngressAuth> {
+    pub(super) fn load(&self, check: &mut Checker<'_>, table: &FullKey) -> Option<IngressAuth> {
         match self {
-            Self::Tokens(path) => load_tokens(check, &format!("{table}.auth.tokens_file"), path)
-                .map(IngressAuth::Tokens),
+            Self::Tokens(path) => {
+                load_tokens(check, &key!(table as ingress, auth.tokens_file), path)
+                    .map(IngressAuth::Tokens)
+            }
             Self::ClientCa(path) => {
-                let key = format!("{table}.auth.client_ca");
+                let key = key!(table as ingress, auth.client_ca);
                 let read = |check: &mut Checker<'_>| read_client_ca(check, &key, path);
                 let authorities =
                     check.load_once(|files| &mut files.client_authorities, path.clone(), read)?;
@@ -226,7 +236,7 @@ pub(super) fn warn_of_node_certificates(
 }
 
 /// A file without content is valid, because an error would keep the last removed authority in force.
-fn read_client_ca(check: &mut Checker<'_>, key: &str, path: &Path) -> Option<Authorities> {
+fn read_client_ca(check: &mut Checker<'_>, key: &FullKey, path: &Path) -> Option<Authorities> {
     let pem = check.read_pem(key, path)?;
     let mut lines = pem.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii);
     if lines.any(|line| !line.is_empty() && !line.starts_with(b"#")) {
@@ -243,7 +253,7 @@ fn read_client_ca(check: &mut Checker<'_>, key: &str, path: &Path) -> Option<Aut
 /// Loads the tokens file that `key` names.
 pub(super) fn load_tokens(
     check: &mut Checker<'_>,
-    key: &str,
+    key: &FullKey,
     path: &Path,
 ) -> Option<Arc<TokenTable>> {
     check.load_once(
@@ -253,7 +263,7 @@ pub(super) fn load_tokens(
     )
 }
 
-fn read_tokens(check: &mut Checker<'_>, key: &str, path: &Path) -> Option<Arc<TokenTable>> {
+fn read_tokens(check: &mut Checker<'_>, key: &FullKey, path: &Path) -> Option<Arc<TokenTable>> {
     let text = check.read_text(key, path, TOKENS_FILE_BYTES_MAX as u64)?;
     check.warn_if_readable(key, path);
     for fault in placeholder_faults(&text) {

@@ -8,6 +8,7 @@ use rustls::pki_types::pem::PemObject as _;
 
 use super::ingress_tls::load_certificates;
 use crate::checker::Checker;
+use crate::full_key::FullKey;
 use crate::secret::{Digest, digest_of_parts};
 
 /// A list of authorities that is cloned and compared in constant time.
@@ -26,7 +27,7 @@ struct AuthorityList {
 
 impl Authorities {
     /// Returns the authorities in the file that `key` names, at least one.
-    pub(super) fn load(check: &mut Checker<'_>, key: &str, path: &Path) -> Option<Self> {
+    pub(super) fn load(check: &mut Checker<'_>, key: &FullKey, path: &Path) -> Option<Self> {
         check.load_once(
             |files| &mut files.authorities,
             path.to_owned(),

@@ -13,7 +13,7 @@ use super::trust::TrustConfig;
 use crate::ProxySpec;
 use crate::checker::Checker;
 use crate::errors::quoted;
-use crate::key::full_key;
+use crate::full_key::{FullKey, key};
 use crate::setting::Setting;
 use crate::values::word;
 
@@ -164,11 +164,21 @@ impl KnownClusters<'_> {
 
     /// Checks the key `agent` of `table`: one agent is of a known cluster, and a pattern covers a part
     /// of this cluster.
-    pub(super) fn check_agents(self, check: &mut Checker<'_>, table: &str, agents: &AgentSelector) {
-        self.check_selector(check, &full_key(table, "agent"), agents);
+    pub(super) fn check_agents(
+        self,
+        check: &mut Checker<'_>,
+        table: &FullKey,
+        agents: &AgentSelector,
+    ) {
+        self.check_selector(check, &key!(table as site, agent), agents);
     }
 
-    pub(super) fn check_selector(self, check: &mut Checker<'_>, key: &str, agents: &AgentSelector) {
+    pub(super) fn check_selector(
+        self,
+        check: &mut Checker<'_>,
+        key: &FullKey,
+        agents: &AgentSelector,
+    ) {
         let own = self.own;
         match agents {
             AgentSelector::One(agent) if self.contains(agent) => {}
@@ -206,7 +216,7 @@ impl KnownClusters<'_> {
 
 pub(super) fn parse_agents(
     check: &mut Checker<'_>,
-    key: &str,
+    key: &FullKey,
     text: &str,
 ) -> Option<AgentSelector> {
     match text.parse::<AgentSelector>() {

@@ -8,7 +8,7 @@ use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use super::ingress::IngressConfig;
 use super::site::Site;
 use crate::checker::Checker;
-use crate::key::full_key;
+use crate::full_key::{FullKey, key};
 use crate::rights::listed;
 use crate::setting::Setting;
 use crate::values::network;
@@ -225,7 +225,7 @@ pub(super) fn deny_from() -> Setting<ClientNetworks> {
 /// Other servers use the first rule that matches, so people end their lists by denying all addresses.
 pub(super) fn warn_if_all_denied(
     check: &mut Checker<'_>,
-    table: &str,
+    table: &FullKey,
     allowed: &ClientNetworks,
     denied: &ClientNetworks,
 ) {
@@ -234,7 +234,7 @@ pub(super) fn warn_if_all_denied(
         .is_some_and(|networks| networks.iter().all(|it| denied.covers(it)))
     {
         check.warn(
-            &full_key(table, "deny_from"),
+            &key!(table as ingress, deny_from),
             "covers all of allow_from, so no client is admitted: remove it, because allow_from alone refuses all other addresses",
         );
     }

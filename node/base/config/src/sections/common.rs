@@ -8,8 +8,10 @@ use mesh_proto::name::{Cluster, NodeName};
 
 use super::admin::{AdminConfig, MetricsConfig};
 use super::log::LogConfig;
+use super::proxy::ProxySection;
 use super::quic::QuicConfig;
 use crate::deny_list::DenyList;
+use crate::full_key::name;
 use crate::key::full_key;
 use crate::reload::Reloaded;
 use crate::role::Role;
@@ -96,7 +98,7 @@ impl<C: RoleConfig> NodeSpec<C> {
             report,
             AdminConfig::reload,
         );
-        drain_deadline().reload(
+        ProxySection::drain_deadline().reload(
             &running.drain_deadline,
             &mut new.drain_deadline,
             role.as_str(),
@@ -109,7 +111,6 @@ impl<C: RoleConfig> NodeSpec<C> {
 pub(super) fn drain_deadline() -> Setting<Duration> {
     duration(millis(1)..=seconds(24 * 3600))
         .or(DEFAULT_DRAIN_DEADLINE)
-        .named("drain_deadline")
         .live()
 }
 
@@ -124,6 +125,8 @@ fn reload_listener<T>(
     match (running, new) {
         (Some(running), Some(new)) => reload(running, new, table, report),
         (None, None) => {}
-        (Some(_), None) | (None, Some(_)) => report.changed.push(full_key(table, "listen")),
+        (Some(_), None) | (None, Some(_)) => {
+            report.changed.push(full_key(table, name!(admin, listen)))
+        }
     }
 }

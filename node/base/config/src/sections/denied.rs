@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use certs::Credentials;
 
 use crate::checker::Checker;
+use crate::full_key::{FullKey, key};
 use crate::{DenyEntry, DenyList};
 
 /// Parses the file that `tls.deny` names: one entry per line, with `#` comments and blank lines.
@@ -15,7 +16,7 @@ pub(super) fn load(
     path: PathBuf,
     own: Option<&Credentials>,
 ) -> Option<DenyList> {
-    const KEY: &str = "tls.deny";
+    const KEY: &FullKey = &key!(tls.deny);
     let cluster = match own {
         Some(own) => own.identity().cluster.clone(),
         None => "unknown.invalid".parse().ok()?,

@@ -8,6 +8,7 @@ use mesh_io::escape;
 
 use crate::checker::Checker;
 use crate::errors::quoted;
+use crate::full_key::FullKey;
 use crate::values::KIB;
 
 /// The largest file, in bytes. It has room for an embedded logo.
@@ -105,7 +106,7 @@ impl ErrorPage {
     }
 
     /// Returns the page in the file that `key` names.
-    pub(super) fn load(check: &mut Checker<'_>, key: &str, path: &Path) -> Option<Self> {
+    pub(super) fn load(check: &mut Checker<'_>, key: &FullKey, path: &Path) -> Option<Self> {
         let load = |check: &mut Checker<'_>| {
             let text = check.read_text(key, path, FILE_BYTES_MAX)?;
             let path = path.display();

@@ -12,7 +12,7 @@ use super::sets;
 use crate::Origin;
 use crate::checker::Checker;
 use crate::declare::section;
-use crate::key::full_key;
+use crate::full_key::{FullKey, key};
 use crate::rights::listed;
 use crate::setting::Setting;
 use crate::values::{parsed, strings, word};
@@ -52,9 +52,9 @@ section! {
 }
 
 impl GrantSection {
-    pub(super) fn validate(self, check: &mut Checker<'_>, table: &str) -> Option<Grant> {
+    pub(super) fn validate(self, check: &mut Checker<'_>, table: &FullKey) -> Option<Grant> {
         let may = self.may?;
-        for key in [full_key(table, "agents"), full_key(table, "targets")] {
+        for key in [key!(table as grant, agents), key!(table as grant, targets)] {
             if check.is_set(&key) && !may.contains(&Permission::Dial) {
                 let what = "restricts dials, and this grant does not give \"dial\"";
                 check.error(&key, what, "remove it, or add \"dial\" to may");
@@ -72,7 +72,7 @@ impl GrantSection {
         {
             let rights = user_rights.join(", ");
             let warning = format!("only users can use {rights}, and this grant names no user");
-            check.warn(&full_key(table, "who"), &warning);
+            check.warn(&key!(table as grant, who), &warning);
         }
         let grant = Grant {
             who,
@@ -81,7 +81,7 @@ impl GrantSection {
             targets: self.targets?,
         };
         // A source that accepts such a grant must still be able to change its followers.
-        if !check.is_from_snapshot(&full_key(table, "may")) {
+        if !check.is_from_snapshot(&key!(table as grant, may)) {
             check_limits(check, table, &grant)?;
         }
         Some(grant)
@@ -89,7 +89,7 @@ impl GrantSection {
 }
 
 /// Rejects a grant whose `agents` or `targets` seem to limit a right that applies to the whole cluster.
-fn check_limits(check: &mut Checker<'_>, table: &str, grant: &Grant) -> Option<()> {
+fn check_limits(check: &mut Checker<'_>, table: &FullKey, grant: &Grant) -> Option<()> {
     let mut unlimited = grant.may.clone();
     let has_dial = unlimited.remove(&Permission::Dial);
     let has_limits = grant.agents.is_some() || grant.targets.is_some();
@@ -108,7 +108,7 @@ fn check_limits(check: &mut Checker<'_>, table: &str, grant: &Grant) -> Option<(
         targets: None,
     };
     check.reject(
-        &full_key(table, "may"),
+        &key!(table as grant, may),
         format!(
             "gives {rights} for the whole cluster, because agents and targets limit only \"dial\""
         ),
@@ -126,11 +126,11 @@ pub struct GrantOrigins(Arc<[(u64, Origin)]>);
 impl GrantOrigins {
     pub(super) fn new(check: &Checker<'_>, grants: &[Grant]) -> Self {
         let origins = grants.iter().enumerate().map(|(index, grant)| {
-            let table = format!("grant[{index}]");
+            let table = key!(grant[index]);
             let mut origin = check.origin(&table);
             // Variables and flags that set single keys write no table.
             if origin == Origin::Default {
-                origin = check.origin(&full_key(&table, "who"));
+                origin = check.origin(&key!(table as grant, who));
             }
             (fingerprint(grant), origin)
         });

@@ -10,7 +10,8 @@ use mesh_proto::remedy::Remedy;
 
 use super::login::parse_field_name;
 use crate::checker::Checker;
-use crate::key::{Shape, full_key};
+use crate::full_key::FullKey;
+use crate::key::Shape;
 use crate::setting::Setting;
 
 /// The most fields of one key.
@@ -76,7 +77,7 @@ pub(super) fn header_edits() -> Setting<HeaderEdits> {
             }
             let mut edits = Vec::new();
             for (name, value) in &fields {
-                let key = full_key(key, name);
+                let key = key.entry(name);
                 match parse_edit(check, &key, name, value) {
                     Some((name, _)) if edits.iter().any(|(other, _)| *other == name) => {
                         check.error(
@@ -101,7 +102,7 @@ pub(super) fn secret_header_edits() -> Setting<HeaderEdits> {
         for (name, value) in &mut shown {
             if value == MASK {
                 check.warn(
-                    &full_key(key, name),
+                    &key.entry(name),
                     Remedy::from("has the masked value of ")
                         .command("config show")
                         .then(": write the real one"),
@@ -119,7 +120,7 @@ pub(super) fn secret_header_edits() -> Setting<HeaderEdits> {
 /// Errors do not quote the value, which may be a secret.
 fn parse_edit(
     check: &mut Checker<'_>,
-    key: &str,
+    key: &FullKey,
     name: &str,
     value: &str,
 ) -> Option<(HeaderName, HeaderEdit)> {

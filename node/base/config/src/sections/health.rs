@@ -11,6 +11,7 @@ use mesh_proto::remedy::Remedy;
 use super::agent::ServiceSection;
 use crate::checker::Checker;
 use crate::errors::quoted;
+use crate::full_key::key;
 use crate::setting::Setting;
 use crate::values::string;
 
@@ -57,8 +58,10 @@ pub(super) fn validate(
                 http.statuses = statuses;
             }
         } else {
-            for key in ["check_host", "check_status"].map(|name| format!("service[{index}].{name}"))
-            {
+            for key in [
+                key!(service[index].check_host),
+                key!(service[index].check_status),
+            ] {
                 if check.is_set(&key) {
                     let remedy = Remedy::from("write a path, as in ")
                         .entry("check", "/healthz")

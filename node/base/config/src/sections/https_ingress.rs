@@ -8,6 +8,7 @@ use ipnet::IpNet;
 use super::ingress::IngressConfig;
 use super::ingress_spec::IngressProtocol;
 use crate::checker::Checker;
+use crate::full_key::key;
 
 /// Returns the positions of each ingress that redirects and has trusted proxies, and of the one to which it redirects.
 pub fn https_ingresses(all: &[IngressConfig]) -> Vec<(usize, usize)> {
@@ -62,14 +63,14 @@ pub(super) fn warn_of_loops(check: &mut Checker<'_>, all: &[IngressConfig]) {
     for (position, https) in https_ingresses(all) {
         let (plain, https) = (&all[position], &all[https]);
         let key = if !https.may_serve_for(plain) {
-            "accept_proxy"
+            key!(ingress[position].accept_proxy)
         } else if !covers(https.trusted_proxies(), plain.trusted_proxies()) {
-            "trusted_proxies"
+            key!(ingress[position].trusted_proxies)
         } else {
             continue;
         };
         check.warn(
-            &format!("ingress[{position}].{key}"),
+            &key,
             format!(
                 "has networks that the ingress at {} lacks, so HTTPS visitors that arrive here through them are \
                  redirected without end: write the same list in both",

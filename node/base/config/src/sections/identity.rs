@@ -14,10 +14,11 @@ use super::tls::{self, LoadedCredentials, TlsSection};
 use super::{RootSection, join, saved};
 use crate::DefaultStateDir;
 use crate::checker::Checker;
+use crate::full_key::{FullKey, key};
 use crate::last_read::access;
 use crate::role::Role;
 
-const SECRET_KEY: &str = "kubernetes.secret";
+const SECRET_KEY: &FullKey = &key!(kubernetes.secret);
 
 /// Loads the role and the credentials, and sets the files for their renewals in `renewal`.
 pub(super) fn load(
@@ -25,16 +26,18 @@ pub(super) fn load(
     renewal: &mut RenewalSettings,
 ) -> (Option<Role>, Option<LoadedCredentials>) {
     if check.is_set(saved::AGENT_KEY) {
-        renewal.state_dir = AgentSection::state_dir().read(check, "agent").flatten();
+        renewal.state_dir = AgentSection::state_dir()
+            .read(check, &key!(agent))
+            .flatten();
     }
     if let Some(content) = join::content(check) {
         let loaded = load_content(check, content, renewal);
-        return (RootSection::role().read(check, ""), loaded);
+        return (RootSection::role().read(check, &FullKey::ROOT), loaded);
     }
-    let configured = RootSection::join().read(check, "").flatten();
+    let configured = RootSection::join().read(check, &FullKey::ROOT).flatten();
     let state_dir = renewal.state_dir.as_deref().filter(|_| match &configured {
         Some(path) => is_removed(check, path),
-        None => !check.is_set("tls.cert"),
+        None => !check.is_set(&key!(tls.cert)),
     });
     let enrolled = state_dir.and_then(|directory| saved::enrolled_file(check, directory));
     let is_saved = enrolled.is_some();
@@ -45,7 +48,7 @@ pub(super) fn load(
     let joined = enrolled
         .or(configured)
         .map(|path| join::load(check, path, None, is_saved));
-    let role = RootSection::role().read(check, "");
+    let role = RootSection::role().read(check, &FullKey::ROOT);
     let loaded = joined.unwrap_or_else(|| tls::load(check));
     if is_saved {
         renewal.files = loaded.as_ref().map(|loaded| loaded.files.clone());
@@ -80,12 +83,17 @@ fn load_content(
     let loaded = apply_state(check, loaded, renewal)?;
     if matches!(renewal.files, Some(CredentialFiles::Join(_))) {
         renewal.files = renewal.fallback.take().map(CredentialFiles::State);
-        if renewal.files.is_none() && TlsSection::renew().read(check, "tls").flatten().is_some() {
+        if renewal.files.is_none()
+            && TlsSection::renew()
+                .read(check, &key!(tls))
+                .flatten()
+                .is_some()
+        {
             let role = loaded.credentials.identity().kind;
             let warning = format!(
                 "is not a path, and this node has no state directory, so a restart loses renewed certificates: set {role}.state_dir to a persistent directory"
             );
-            check.warn("join", &warning);
+            check.warn(&key!(join), &warning);
         }
     }
     Some(loaded)
@@ -97,9 +105,9 @@ fn apply_state(
     renewal: &mut RenewalSettings,
 ) -> Option<LoadedCredentials> {
     let is_enrolment = loaded.credentials.enrolment().is_some();
-    if is_enrolment && check.is_set("name") {
+    if is_enrolment && check.is_set(&key!(name)) {
         return check.reject(
-            "name",
+            &key!(name),
             "is set, but the signer chooses the name of an agent that enrols",
             "remove the key",
         );
@@ -141,11 +149,11 @@ fn save_place(
     loaded: &LoadedCredentials,
     agent_state: Option<&Path>,
 ) -> Option<SavePlace> {
-    const PROXY_KEY: &str = "proxy.state_dir";
+    const PROXY_KEY: &FullKey = &key!(proxy.state_dir);
     let (key, directory, secret) = if loaded.credentials.identity().kind == Kind::Proxy {
         let directory = check
             .is_set(PROXY_KEY)
-            .then(|| ProxySection::state_dir().read(check, "proxy"));
+            .then(|| ProxySection::state_dir().read(check, &key!(proxy)));
         (PROXY_KEY, directory.flatten().flatten()?, None)
     } else if check.is_set(SECRET_KEY) {
         let credentials = &loaded.credentials;
@@ -161,7 +169,7 @@ fn save_place(
         let cert = loaded.files.cert();
         let secret = MountedSecret {
             name: KubernetesSection::secret()
-                .read(check, "kubernetes")
+                .read(check, &key!(kubernetes))
                 .flatten()?,
             configured: cert.file_name()?.to_string_lossy().into_owned(),
         };

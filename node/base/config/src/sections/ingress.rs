@@ -1,6 +1,8 @@
 //! `[[ingress]]`: the keys that listeners of all kinds have.
 
+use std::marker::PhantomData;
 use std::net::{IpAddr, SocketAddr};
+use std::ops::Deref;
 use std::sync::Arc;
 
 use mesh_proto::remedy::Remedy;
@@ -20,7 +22,8 @@ use super::site::SITES_MAX;
 use crate::checker::Checker;
 use crate::declare::{Section, settings};
 use crate::errors::quoted;
-use crate::key::{Key, full_key};
+use crate::full_key::{Declared, FullKey, Table, key};
+use crate::key::Key;
 use crate::values::{GIB, KIB, flag, integer, is_loopback, size, string, table};
 
 const NO_SOCKS_CERTIFICATES: &str =
@@ -116,6 +119,19 @@ pub(crate) struct IngressSection {
     listener: ListenerSection,
 }
 
+impl Table for IngressSection {
+    type Section = ListenerSection;
+}
+
+/// Lets `key!` find the keys of both sections.
+impl Deref for Declared<ListenerSection> {
+    type Target = Declared<KindSection>;
+
+    fn deref(&self) -> &Self::Target {
+        &Declared(PhantomData)
+    }
+}
+
 impl Section for IngressSection {
     fn keys() -> Vec<Key> {
         // `kind` comes first, and the keys of single kinds last.
@@ -124,7 +140,7 @@ impl Section for IngressSection {
         keys
     }
 
-    fn read(check: &mut Checker<'_>, table: &str) -> Self {
+    fn read(check: &mut Checker<'_>, table: &FullKey) -> Self {
         Self {
             kind: KindSection::kind().read(check, table),
             listener: ListenerSection::read(check, table),
@@ -136,7 +152,7 @@ impl IngressSection {
     pub(super) fn validate(
         mut self,
         check: &mut Checker<'_>,
-        table: &str,
+        table: &FullKey,
     ) -> Option<IngressConfig> {
         let auth = match self.listener.auth.take()? {
             _ if self.kind.is_some_and(|kind| kind.name == "udp") => {
@@ -146,7 +162,7 @@ impl IngressSection {
             None => self.permit_open(check, table),
         };
         let kind = self.kind?;
-        let tls_key = full_key(table, "tls");
+        let tls_key = key!(table as ingress, tls);
         if !kind.has_sites && check.written(&tls_key).is_some_and(|tls| tls.is_array()) {
             let what = "is a list, which only kind \"sites\" accepts";
             check.error(
@@ -160,7 +176,7 @@ impl IngressSection {
         let protocol = kind.read_keys(check, table);
         if protocol == Some(IngressProtocol::Sites { redirect: true }) && !self.is_plain() {
             check.error(
-                &full_key(table, "redirect"),
+                &key!(table as ingress, redirect),
                 "cannot be used with tls",
                 "use it on the ingress for port 80",
             );
@@ -170,7 +186,7 @@ impl IngressSection {
         let (auth, kind_keys) = (auth?, kind_keys?);
         if kind_keys.public_url.is_some() && auth != IngressAuth::Users {
             check.warn(
-                &full_key(table, "public_url"),
+                &key!(table as ingress, public_url),
                 Remedy::from("has no effect without ").entry("auth", json!({ "users": true })),
             );
         }
@@ -196,7 +212,7 @@ impl IngressSection {
     }
 
     /// Requires `open` for an ingress without `auth` that other hosts can reach.
-    fn permit_open(&self, check: &mut Checker<'_>, table: &str) -> Option<IngressAuth> {
+    fn permit_open(&self, check: &mut Checker<'_>, table: &FullKey) -> Option<IngressAuth> {
         let Some(listen) = self.exposed_address() else {
             return Some(IngressAuth::Open);
         };
@@ -215,7 +231,7 @@ impl IngressSection {
                 Some(_) | None => auth_forms(),
             };
             return check.reject(
-                &full_key(table, "listen"),
+                &key!(table as ingress, listen),
                 format!("{listen} can be reached from other hosts, and has no authentication"),
                 Remedy::from("add ")
                     .then(forms)
@@ -231,7 +247,7 @@ impl IngressSection {
                 "auth and tls"
             };
             check.warn(
-                &full_key(table, "open"),
+                &key!(table as ingress, open),
                 format!(
                     "every client that reaches {listen} may use it, and in the clear: \
                      add {missing} unless that is intended"
@@ -244,18 +260,19 @@ impl IngressSection {
     fn load_auth(
         &self,
         check: &mut Checker<'_>,
-        table: &str,
+        table: &FullKey,
         auth: IngressAuthSection,
     ) -> Option<IngressAuth> {
-        let key = |name: &str| format!("{table}.{name}");
         match auth.into_method(check, table, self.listener.open?)? {
-            AuthMethod::Users if self.is_socks5() => {
-                check.reject(&key("auth.users"), NO_SOCKS_CERTIFICATES, use_connect())
-            }
+            AuthMethod::Users if self.is_socks5() => check.reject(
+                &key!(table as ingress, auth.users),
+                NO_SOCKS_CERTIFICATES,
+                use_connect(),
+            ),
             AuthMethod::Users if self.kind?.has_sites && self.is_plain() => {
                 let what = "needs tls: the proxy's own certificate covers no site";
                 check.reject(
-                    &key("auth.users"),
+                    &key!(table as ingress, auth.users),
                     what,
                     Remedy::from("add ").entry("tls", json!({ "cert": "…", "key": "…" })),
                 )
@@ -266,13 +283,19 @@ impl IngressSection {
                     "cannot work for kind {:?}: its clients cannot follow a login",
                     self.kind?.name
                 );
-                check.reject(&key("auth.forward_auth"), what, "use tokens_file")
+                check.reject(
+                    &key!(table as ingress, auth.forward_auth),
+                    what,
+                    "use tokens_file",
+                )
             }
-            AuthMethod::File(AuthFile::ClientCa(_)) if self.is_socks5() => {
-                check.reject(&key("auth.client_ca"), NO_SOCKS_CERTIFICATES, use_connect())
-            }
+            AuthMethod::File(AuthFile::ClientCa(_)) if self.is_socks5() => check.reject(
+                &key!(table as ingress, auth.client_ca),
+                NO_SOCKS_CERTIFICATES,
+                use_connect(),
+            ),
             AuthMethod::Login(login) => {
-                let key = key("auth.forward_auth");
+                let key = key!(table as ingress, auth.forward_auth);
                 if let Some(KindSpec { name, .. }) = self.kind.filter(|kind| !kind.carries_tokens) {
                     let what = format!("cannot work for kind {name:?}: it needs HTTP requests");
                     return check.reject(
@@ -292,7 +315,7 @@ impl IngressSection {
                 Some(IngressAuth::Login(login))
             }
             AuthMethod::File(file @ AuthFile::Tokens(_)) => {
-                let key = key("auth.tokens_file");
+                let key = key!(table as ingress, auth.tokens_file);
                 if let Some(KindSpec { name, .. }) = self.kind.filter(|kind| !kind.carries_tokens) {
                     let what =
                         format!("cannot work for kind {name:?}: a raw port carries no token");
@@ -322,7 +345,7 @@ impl IngressSection {
                 Some(tokens)
             }
             AuthMethod::File(file @ AuthFile::ClientCa(_)) => {
-                let key = key("auth.client_ca");
+                let key = key!(table as ingress, auth.client_ca);
                 let auth = file.load(check, table);
                 if self.is_plain() {
                     let what =
@@ -353,7 +376,7 @@ impl IngressSection {
 }
 
 /// Returns a host name in lower case, or an IP address without brackets.
-fn parse_host(check: &mut Checker<'_>, key: &str, text: &str) -> Option<String> {
+fn parse_host(check: &mut Checker<'_>, key: &FullKey, text: &str) -> Option<String> {
     if let Ok(address) = without_brackets(text).parse::<IpAddr>() {
         Some(address.to_string())
     } else if let Ok(name) = text.parse::<HostName>() {

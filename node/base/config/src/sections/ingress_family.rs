@@ -17,13 +17,18 @@ use super::ingress_spec::IngressProtocol;
 use super::listeners::ListenRange;
 use super::site::Site;
 use crate::checker::Checker;
+use crate::full_key::{FullKey, key};
 use crate::sharing::FOLLOW_KEY;
 
 const ANY_IPV4: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
 const ANY_IPV6: IpAddr = IpAddr::V6(Ipv6Addr::UNSPECIFIED);
 
 /// The listeners of a proxy that are no ingresses, and may have the TCP port of one.
-const OTHER_LISTENERS: [&str; 3] = ["quic.websocket_listen", "metrics.listen", "admin.listen"];
+const OTHER_LISTENERS: [FullKey; 3] = [
+    key!(quic.websocket_listen),
+    key!(metrics.listen),
+    key!(admin.listen),
+];
 
 /// Sets [`IngressConfig::socket_ip`] of the shared ingresses. `quic` is `quic.listen`, and `served` is `proxy.serve_config`.
 pub(super) fn adapt(
@@ -42,7 +47,7 @@ pub(super) fn adapt(
     // A port that the other family already has a listener for would be bound twice.
     let others = OTHER_LISTENERS
         .into_iter()
-        .filter_map(|key| ListenRange::written(check, key));
+        .filter_map(|key| ListenRange::written(check, &key));
     let taken: BTreeSet<_> = ingresses
         .iter()
         .map(IngressConfig::range)
@@ -53,7 +58,7 @@ pub(super) fn adapt(
     for (index, ingress) in ingresses.iter_mut().enumerate() {
         let range = ingress.range();
         if ingress.listen.ip() == written
-            && check.is_shared(&format!("ingress[{index}].listen"), served)
+            && check.is_shared(&key!(ingress[index].listen), served)
             && !range
                 .ports()
                 .any(|port| taken.contains(&(range.protocol, port)))

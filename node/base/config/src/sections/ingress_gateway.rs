@@ -6,7 +6,7 @@ use super::backend::AgentSelector;
 use super::ingress_kind::KindSection;
 use super::ingress_spec::IngressProtocol;
 use crate::checker::Checker;
-use crate::key::full_key;
+use crate::full_key::{FullKey, key};
 use crate::reload::Reloaded;
 
 /// The remedy for a `socks5` ingress that needs encryption or certificates.
@@ -33,7 +33,7 @@ pub struct GatewaySpec {
 }
 
 impl GatewaySpec {
-    fn read(check: &mut Checker<'_>, table: &str) -> Option<Self> {
+    fn read(check: &mut Checker<'_>, table: &FullKey) -> Option<Self> {
         let agents = KindSection::agent().optional().read(check, table);
         let sticky = KindSection::sticky().read(check, table);
         Some(Self {
@@ -58,8 +58,8 @@ impl IngressProtocol {
     }
 }
 
-pub(super) fn read_socks5(check: &mut Checker<'_>, table: &str) -> Option<IngressProtocol> {
-    let key = full_key(table, "tls");
+pub(super) fn read_socks5(check: &mut Checker<'_>, table: &FullKey) -> Option<IngressProtocol> {
+    let key = key!(table as ingress, tls);
     if check.is_set(&key) {
         let what = "cannot work for kind \"socks5\": SOCKS clients do not speak TLS";
         check.error(&key, what, use_connect());
@@ -67,6 +67,6 @@ pub(super) fn read_socks5(check: &mut Checker<'_>, table: &str) -> Option<Ingres
     GatewaySpec::read(check, table).map(IngressProtocol::Socks5)
 }
 
-pub(super) fn read_connect(check: &mut Checker<'_>, table: &str) -> Option<IngressProtocol> {
+pub(super) fn read_connect(check: &mut Checker<'_>, table: &FullKey) -> Option<IngressProtocol> {
     GatewaySpec::read(check, table).map(IngressProtocol::Connect)
 }

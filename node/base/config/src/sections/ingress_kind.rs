@@ -19,7 +19,7 @@ use super::ingress_port;
 use super::ingress_spec::IngressProtocol;
 use crate::checker::Checker;
 use crate::declare::{Section as _, section};
-use crate::key::full_key;
+use crate::full_key::FullKey;
 use crate::setting::Setting;
 use crate::values::{
     alternatives, boolean, duration, find_word, flag, parsed, path, peer_networks, string,
@@ -35,7 +35,7 @@ pub(super) struct KindSpec {
     pub(super) has_sites: bool,
     /// The remedy for a key of another kind.
     other_key_remedy: &'static str,
-    read: fn(&mut Checker<'_>, &str) -> Option<IngressProtocol>,
+    read: fn(&mut Checker<'_>, &FullKey) -> Option<IngressProtocol>,
 }
 
 const KINDS: &[KindSpec] = &[
@@ -205,10 +205,10 @@ impl KindSpec {
     pub(super) fn read_keys(
         &self,
         check: &mut Checker<'_>,
-        table: &str,
+        table: &FullKey,
     ) -> Option<IngressProtocol> {
         for (name, kinds) in KIND_KEYS.iter() {
-            let key = full_key(table, name);
+            let key = table.entry(name);
             if !kinds.contains(&self.name) && check.is_set(&key) {
                 let (what, remedy) = self.foreign_key_error(name, kinds);
                 check.error(&key, what, remedy);
@@ -235,7 +235,7 @@ impl KindSpec {
     }
 }
 
-fn parse_public_url(check: &mut Checker<'_>, key: &str, text: &str) -> Option<String> {
+fn parse_public_url(check: &mut Checker<'_>, key: &FullKey, text: &str) -> Option<String> {
     ingress_url(text)
         .or_else(|| check.reject(key, "is not the URL of an ingress", INGRESS_URL_FORM))
 }

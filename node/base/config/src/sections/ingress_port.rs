@@ -15,7 +15,7 @@ use super::ingress_kind::{KindSection, KindSpec};
 use super::ingress_spec::IngressProtocol;
 use super::listeners::ListenRange;
 use crate::checker::Checker;
-use crate::key::full_key;
+use crate::full_key::{FullKey, key, name};
 use crate::reload::Reloaded;
 use crate::values::is_loopback;
 
@@ -23,7 +23,7 @@ use crate::values::is_loopback;
 fn not_for_udp() -> [(&'static str, &'static str, Remedy); 3] {
     [
         (
-            "auth",
+            name!(ingress, auth),
             "packets carry no credentials",
             Remedy::from("write ")
                 .entry("open", true)
@@ -31,12 +31,12 @@ fn not_for_udp() -> [(&'static str, &'static str, Remedy); 3] {
                 .command("forward"),
         ),
         (
-            "tls",
+            name!(ingress, tls),
             "TLS needs TCP",
             "remove it; a target's own encryption, such as DTLS, passes unchanged".into(),
         ),
         (
-            "bytes_per_second",
+            name!(ingress, bytes_per_second),
             "packets cannot be slowed down",
             "remove it, and limit the rate in the firewall".into(),
         ),
@@ -83,7 +83,7 @@ impl PortSpec {
         format!("{} of {}", self.targets, self.agents)
     }
 
-    fn read(check: &mut Checker<'_>, table: &str, protocol: IpProtocol) -> Option<Self> {
+    fn read(check: &mut Checker<'_>, table: &FullKey, protocol: IpProtocol) -> Option<Self> {
         let agents = KindSection::agent().read(check, table);
         let targets = read_targets(check, table, protocol);
         let sticky = KindSection::sticky().read(check, table);
@@ -135,13 +135,13 @@ impl UdpSpec {
     }
 }
 
-pub(super) fn read_tcp(check: &mut Checker<'_>, table: &str) -> Option<IngressProtocol> {
+pub(super) fn read_tcp(check: &mut Checker<'_>, table: &FullKey) -> Option<IngressProtocol> {
     PortSpec::read(check, table, IpProtocol::Tcp).map(IngressProtocol::Tcp)
 }
 
-pub(super) fn read_udp(check: &mut Checker<'_>, table: &str) -> Option<IngressProtocol> {
+pub(super) fn read_udp(check: &mut Checker<'_>, table: &FullKey) -> Option<IngressProtocol> {
     for (name, why, remedy) in not_for_udp() {
-        let key = full_key(table, name);
+        let key = table.entry(name);
         if check.is_set(&key) {
             check.error(&key, format!("cannot work for kind \"udp\": {why}"), remedy);
         }
@@ -157,10 +157,10 @@ pub(super) fn read_udp(check: &mut Checker<'_>, table: &str) -> Option<IngressPr
 /// Requires `open` for a `udp` ingress that other hosts can reach.
 pub(super) fn permit_udp(
     check: &mut Checker<'_>,
-    table: &str,
+    table: &FullKey,
     listener: &ListenerSection,
 ) -> Option<IngressAuth> {
-    let key = full_key(table, "listen");
+    let key = key!(table as ingress, listen);
     let listen = ListenRange::written(check, &key)?;
     if is_loopback(listen.first) {
         return Some(IngressAuth::Open);
@@ -174,7 +174,7 @@ pub(super) fn permit_udp(
     }
     if !listener.allow_from.as_ref()?.is_restricted() {
         check.warn(
-            &full_key(table, "open"),
+            &key!(table as ingress, open),
             format!(
                 "every client that reaches {listen} may use it, also with a forged address: \
                  add allow_from unless that is intended"
@@ -187,10 +187,10 @@ pub(super) fn permit_udp(
 /// Returns the number of ports in `listen`.
 pub(super) fn read_port_count(
     check: &mut Checker<'_>,
-    table: &str,
+    table: &FullKey,
     kind: &KindSpec,
 ) -> Option<u16> {
-    let key = full_key(table, "listen");
+    let key = key!(table as ingress, listen);
     let listen = ListenRange::written(check, &key)?;
     if listen.count > 1 && !matches!(kind.name, "tcp" | "udp") {
         let what = "is a range, which only the kinds \"tcp\" and \"udp\" accept";
@@ -203,12 +203,16 @@ pub(super) fn read_port_count(
     Some(listen.count)
 }
 
-fn read_targets(check: &mut Checker<'_>, table: &str, protocol: IpProtocol) -> Option<TargetRange> {
+fn read_targets(
+    check: &mut Checker<'_>,
+    table: &FullKey,
+    protocol: IpProtocol,
+) -> Option<TargetRange> {
     let setting = match protocol {
         IpProtocol::Tcp => KindSection::target(),
         IpProtocol::Udp => KindSection::target().example(r#""udp:10.0.0.7:53""#),
     };
-    let (targets, key) = (setting.read(check, table)?, full_key(table, "target"));
+    let (targets, key) = (setting.read(check, table)?, key!(table as ingress, target));
     if targets.first().protocol != protocol {
         let (what, remedy) = match (protocol, &targets.first().target) {
             (IpProtocol::Tcp, _) => (
@@ -228,7 +232,7 @@ fn read_targets(check: &mut Checker<'_>, table: &str, protocol: IpProtocol) -> O
         };
         return check.reject(&key, what, remedy);
     }
-    let listen = ListenRange::written(check, &full_key(table, "listen"))?;
+    let listen = ListenRange::written(check, &key!(table as ingress, listen))?;
     if let Err(UnequalPorts { target, listen }) = targets.check_count(listen.count) {
         let what = format!("has {target} ports, and listen has {listen}");
         return check.reject(&key, what, UnequalPorts::REMEDY);

@@ -16,7 +16,7 @@ use super::acme::{
 use super::sso::{SecretFile, secret_file};
 use crate::checker::Checker;
 use crate::declare::section;
-use crate::key::full_key;
+use crate::full_key::{FullKey, Table, key, name};
 use crate::values::{path, string};
 
 /// The most certificates of one file.
@@ -96,6 +96,10 @@ pub(super) enum TlsEntry {
     Acme(AcmeSettings),
 }
 
+impl Table for TlsEntry {
+    type Section = IngressTlsSection;
+}
+
 section! {
     IngressTlsSection {
         /// The certificate of the ingress.
@@ -127,26 +131,31 @@ section! {
 /// Loads one table of `tls`.
 pub(super) fn load(
     check: &mut Checker<'_>,
-    table: &str,
+    table: &FullKey,
     section: IngressTlsSection,
 ) -> Option<TlsEntry> {
-    let has_acme = check.is_set(&full_key(table, "acme"));
+    let has_acme = check.is_set(&key!(table as ingress.tls, acme));
     let (excluded, what, remedy) = if has_acme {
         (
-            &["cert", "key"][..],
+            &[name!(ingress.tls, cert), name!(ingress.tls, key)][..],
             "cannot be in one table with acme",
             "remove it, or write a list of two tables".into(),
         )
     } else {
         (
-            &["contact", "acme_ca", "eab_kid", "eab_key_file"][..],
+            &[
+                name!(ingress.tls, contact),
+                name!(ingress.tls, acme_ca),
+                name!(ingress.tls, eab_kid),
+                name!(ingress.tls, eab_key_file),
+            ][..],
             "has no effect without acme",
             Remedy::from("remove it, or write ")
                 .entry("acme", "letsencrypt")
                 .then(" in place of cert and key"),
         )
     };
-    for key in excluded.iter().map(|name| full_key(table, name)) {
+    for key in excluded.iter().map(|name| table.entry(name)) {
         if check.is_set(&key) {
             return check.reject(&key, what, remedy);
         }
@@ -164,7 +173,10 @@ pub(super) fn load(
         };
         return certificate.map(TlsEntry::Files);
     }
-    let (at_kid, at_key) = (full_key(table, "eab_kid"), full_key(table, "eab_key_file"));
+    let (at_kid, at_key) = (
+        key!(table as ingress.tls, eab_kid),
+        key!(table as ingress.tls, eab_key_file),
+    );
     let binding = match (section.eab_kid?, section.eab_key_file?) {
         (Some(kid), Some(SecretFile(text))) => {
             let key = decode_key(check, &at_key, &text)?;
@@ -185,7 +197,7 @@ pub(super) fn load(
 /// Separates the certificates of the list at `key` from its ACME settings.
 pub(super) fn split(
     check: &mut Checker<'_>,
-    key: &str,
+    key: &FullKey,
     entries: Vec<TlsEntry>,
 ) -> Option<(Vec<Arc<IngressCertificate>>, Option<AcmeSettings>)> {
     let (mut certificates, mut acme) = (Vec::new(), None);
@@ -204,10 +216,13 @@ pub(super) fn split(
 /// Loads the certificate and key of an ingress, and checks that they belong together.
 fn load_files(
     check: &mut Checker<'_>,
-    table: &str,
+    table: &FullKey,
     section: IngressTlsSection,
 ) -> Option<Arc<IngressCertificate>> {
-    let (at_cert, at_key) = (full_key(table, "cert"), full_key(table, "key"));
+    let (at_cert, at_key) = (
+        key!(table as ingress.tls, cert),
+        key!(table as ingress.tls, key),
+    );
     let cert_path = section
         .cert?
         .or_else(|| check.missing(&at_cert, IngressTlsSection::cert().key.remedy()));
@@ -273,7 +288,7 @@ fn load_files(
 /// Returns the certificates in the file that `key` names, at least one.
 pub(super) fn load_certificates(
     check: &mut Checker<'_>,
-    key: &str,
+    key: &FullKey,
     path: &Path,
 ) -> Option<Vec<CertificateDer<'static>>> {
     let pem = check.read_pem(key, path)?;
@@ -282,7 +297,7 @@ pub(super) fn load_certificates(
 
 fn parse_certificates(
     check: &mut Checker<'_>,
-    key: &str,
+    key: &FullKey,
     path: &Path,
     pem: &[u8],
 ) -> Option<Vec<CertificateDer<'static>>> {
@@ -304,7 +319,7 @@ fn parse_certificates(
 
 fn load_private_key(
     check: &mut Checker<'_>,
-    key: &str,
+    key: &FullKey,
     path: &Path,
     cert_pem: &[u8],
 ) -> Option<PrivateKeyDer<'static>> {

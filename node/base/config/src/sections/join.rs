@@ -11,13 +11,14 @@ use super::saved::REPAIR;
 use super::tls::{CredentialsProblem, LoadedCredentials, check_time};
 use crate::DenyEntry;
 use crate::checker::Checker;
+use crate::full_key::{FullKey, key};
 use crate::join::{JoinFile, JoinFileError};
 use crate::origins::Origin;
 use crate::role::Role;
 use crate::setup_layout::renew_command;
 use crate::values::parse_dial_address;
 
-const KEY: &str = "join";
+const KEY: &FullKey = &key!(join);
 
 /// Replaces the path in messages and in the effective config, if the key has the content of a file.
 pub(super) const CONTENT_NAME: &str = "(the given join file)";
@@ -48,7 +49,7 @@ pub(super) fn load(
     content: Option<String>,
     is_saved: bool,
 ) -> Option<LoadedCredentials> {
-    for key in ["tls.ca", "tls.cert", "tls.key"] {
+    for key in &[key!(tls.ca), key!(tls.cert), key!(tls.key)] {
         if check.is_set(key) {
             let what = "is set, but join is too, and its file contains one";
             check.error(key, what, "remove one of the two");
@@ -67,15 +68,15 @@ pub(super) fn load(
         // The file may contain the missing values.
         if check.files.may_be_missing() {
             // This check can succeed without the file, so it must still report all other missing keys.
-            check.ignore_missing_key("agent.proxies");
+            check.ignore_missing_key(&key!(agent.proxies));
         } else {
             check.ignore_missing_keys();
         }
         return None;
     };
     let (role, proxies_key) = match credentials.identity().kind {
-        Kind::Proxy => (Role::Proxy, "proxy.peers"),
-        Kind::Agent => (Role::Agent, "agent.proxies"),
+        Kind::Proxy => (Role::Proxy, key!(proxy.peers)),
+        Kind::Agent => (Role::Agent, key!(agent.proxies)),
         Kind::User => {
             return check.reject(
                 KEY,
@@ -84,10 +85,10 @@ pub(super) fn load(
             );
         }
     };
-    check.set_if_absent("role", role.as_str());
+    check.set_if_absent(&key!(role), role.as_str());
     // A role that differs from the certificate's is reported by `for_role`.
-    if check.written("role")? == role.as_str() {
-        check.set_if_absent(proxies_key, proxies.clone());
+    if check.written(&key!(role))? == role.as_str() {
+        check.set_if_absent(&proxies_key, proxies.clone());
     }
     // Later versions may have further kinds of entries.
     let cluster = &credentials.identity().cluster;

@@ -8,6 +8,7 @@ use super::kubernetes_access::{self, AccessRule};
 use crate::checker::Checker;
 use crate::declare::section;
 use crate::errors::quoted;
+use crate::full_key::key;
 use crate::setting::Setting;
 use crate::values::{boolean, name, string};
 
@@ -55,7 +56,10 @@ pub struct KubernetesSettings {
 
 impl KubernetesSection {
     pub(super) fn validate(self, check: &mut Checker<'_>) -> Option<KubernetesSettings> {
-        let key = check.first_set("kubernetes.namespace", "kubernetes");
+        let key = check.first_set(
+            const { &key!(kubernetes.namespace) },
+            const { &key!(kubernetes) },
+        );
         if !cfg!(feature = "kubernetes") {
             return check.reject(
                 key,
@@ -69,7 +73,10 @@ impl KubernetesSection {
                 namespaces.push(namespace);
             }
         }
-        if let Some(namespace) = namespaces.first().filter(|_| !check.is_set("agent.allow")) {
+        if let Some(namespace) = namespaces
+            .first()
+            .filter(|_| !check.is_set(&key!(agent.allow)))
+        {
             check.warn(
                 key,
                 format!(
@@ -81,13 +88,16 @@ impl KubernetesSection {
         let (tap, tap_image) = (self.tap?, self.tap_image?);
         if tap && tap_image.is_none() {
             check.error(
-                "kubernetes.tap",
+                &key!(kubernetes.tap),
                 "needs an image for the containers",
                 "set kubernetes.tap_image to the image of the mesh",
             );
         }
         if tap && namespaces.is_empty() {
-            check.warn("kubernetes.tap", "has no effect: set kubernetes.namespace");
+            check.warn(
+                &key!(kubernetes.tap),
+                "has no effect: set kubernetes.namespace",
+            );
         }
         let settings = KubernetesSettings {
             namespaces,
@@ -98,7 +108,7 @@ impl KubernetesSection {
         if settings == KubernetesSettings::default() {
             // An error would keep the last removed rule in force.
             check.warn(
-                "kubernetes",
+                &key!(kubernetes),
                 Remedy::from("has no effect: write ")
                     .entry("namespace", "shop")
                     .then(", add ")

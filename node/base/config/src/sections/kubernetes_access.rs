@@ -8,6 +8,7 @@ use super::sets;
 use crate::checker::Checker;
 use crate::declare::settings;
 use crate::errors::quoted;
+use crate::full_key::FullKey;
 use crate::setting::Setting;
 use crate::values::{string, table};
 
@@ -48,7 +49,7 @@ pub(super) fn rules() -> Setting<Vec<AccessRule>> {
 
 fn only_users(
     check: &mut Checker<'_>,
-    key: &str,
+    key: &FullKey,
     patterns: Vec<PrincipalPattern>,
 ) -> Option<Vec<PrincipalPattern>> {
     match patterns.iter().find(|pattern| pattern.kind() != "user") {
@@ -61,7 +62,7 @@ fn only_users(
     }
 }
 
-fn parse_group(check: &mut Checker<'_>, key: &str, text: &str) -> Option<String> {
+fn parse_group(check: &mut Checker<'_>, key: &FullKey, text: &str) -> Option<String> {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.:@".contains(&byte);
     if !(1..=GROUP_BYTES_MAX).contains(&text.len()) || !text.bytes().all(is_allowed) {
         return check.reject(

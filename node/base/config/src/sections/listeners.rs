@@ -10,6 +10,7 @@ use mesh_proto::target::{RANGE_PORTS_MAX, TOTAL_PORTS_MAX, ports_from, split_ran
 
 use crate::checker::Checker;
 use crate::errors::quoted;
+use crate::full_key::{FullKey, key};
 use crate::setting::Setting;
 use crate::values::{parse_listen_address, string};
 
@@ -32,16 +33,14 @@ impl ListenRange {
     }
 
     /// Returns the value at `key`, if it is valid. Only an ingress can have a range, or the kind `udp`.
-    pub(super) fn written(check: &Checker<'_>, key: &str) -> Option<Self> {
+    pub(super) fn written(check: &Checker<'_>, key: &FullKey) -> Option<Self> {
         let text = check.written(key)?.as_str()?;
-        let Some(table) = key
-            .strip_suffix(".listen")
-            .filter(|_| key.starts_with("ingress["))
-        else {
+        if !key.starts_with("ingress[") {
             return text.parse().ok().map(Self::tcp);
-        };
+        }
+        let table = key.parent();
         let (first, count) = split_range(text).ok()?;
-        let protocol = match check.written(&format!("{table}.kind")) {
+        let protocol = match check.written(&key!(table as ingress, kind)) {
             Some(kind) if kind == "udp" => IpProtocol::Udp,
             Some(_) | None => IpProtocol::Tcp,
         };
@@ -128,7 +127,7 @@ pub(super) fn listen_range() -> Setting<SocketAddr> {
 /// One port of the listener at a key.
 #[derive(Clone, Copy)]
 pub(super) struct WrittenPort<'k> {
-    pub(super) key: &'k str,
+    pub(super) key: &'k FullKey,
     pub(super) range: ListenRange,
     pub(super) address: SocketAddr,
 }
@@ -137,11 +136,11 @@ pub(super) struct WrittenPort<'k> {
 /// and omits it and later ones.
 pub(super) fn written_ports<'k>(
     check: &mut Checker<'_>,
-    keys: &'k [String],
+    keys: &'k [FullKey],
     quic: Option<SocketAddr>,
 ) -> Vec<WrittenPort<'k>> {
     let mut ports = Vec::from_iter(quic.map(|address| WrittenPort {
-        key: "quic.listen",
+        key: const { &key!(quic.listen) },
         range: ListenRange {
             protocol: IpProtocol::Udp,
             ..ListenRange::tcp(address)

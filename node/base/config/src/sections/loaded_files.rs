@@ -8,6 +8,7 @@ use super::authorities::Authorities;
 use super::error_page::ErrorPage;
 use super::ingress_tls::IngressCertificate;
 use crate::checker::Checker;
+use crate::full_key::FullKey;
 use crate::secret::TokenTable;
 
 /// The contents of files by their paths; `None` if an error was reported.
@@ -21,7 +22,7 @@ pub(crate) struct LoadedFiles {
     /// Unlike other files of authorities, these may be empty.
     pub(super) client_authorities: Contents<PathBuf, Authorities>,
     /// Each key that names one of `client_authorities`.
-    pub(super) client_ca_keys: Vec<(String, Authorities)>,
+    pub(super) client_ca_keys: Vec<(FullKey, Authorities)>,
     /// By the paths of certificate and key.
     pub(super) certificates: Contents<(PathBuf, PathBuf), Arc<IngressCertificate>>,
     pub(super) error_pages: Contents<PathBuf, ErrorPage>,

@@ -21,7 +21,7 @@ settings! {
         ///
         /// The levels are `off`, `error`, `warn`, `info`, `debug` and `trace`. A level that
         /// `mesh log-level` has set takes precedence.
-        filter: String = "info".into() => filter().named("level").live(),
+        filter as level: String = "info".into() => filter().live(),
         /// The format of a line.
         ///
         /// `json` writes one object per line.

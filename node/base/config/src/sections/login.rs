@@ -6,6 +6,7 @@ use mesh_proto::Target;
 
 use crate::checker::Checker;
 use crate::errors::quoted;
+use crate::full_key::FullKey;
 
 /// Fields that determine the destination or the framing of a request.
 const UNCOPIED_FIELDS: [&str; 8] = [
@@ -36,7 +37,7 @@ impl LoginService {
 }
 
 /// Errors do not quote the URL, which may contain a secret.
-pub(super) fn parse_url(check: &mut Checker<'_>, key: &str, text: &str) -> Option<Uri> {
+pub(super) fn parse_url(check: &mut Checker<'_>, key: &FullKey, text: &str) -> Option<Uri> {
     let url = text.parse::<Uri>().ok().filter(|url| {
         matches!(url.scheme_str(), Some("http" | "https"))
             && url.authority().is_some_and(|authority| {
@@ -60,7 +61,7 @@ pub(super) fn parse_url(check: &mut Checker<'_>, key: &str, text: &str) -> Optio
 
 pub(super) fn parse_field_name(
     check: &mut Checker<'_>,
-    key: &str,
+    key: &FullKey,
     text: &str,
 ) -> Option<HeaderName> {
     let (what, remedy) = match text.parse::<HeaderName>() {

@@ -20,6 +20,7 @@ use super::trust::{self, TrustConfig};
 use super::{ingress_spec, site_table};
 use crate::checker::Checker;
 use crate::declare::settings;
+use crate::full_key::key;
 use crate::key::Effect;
 use crate::reload::{IngressChanges, Reloaded};
 use crate::role::Role;
@@ -87,8 +88,8 @@ settings! {
         ///
         /// `mesh status` lists the expected agents that are offline, and `mesh_proxy_agents_missing` counts them. The
         /// file can have up to 1 MiB. `#` starts a comment, and a line `@name` includes a set that has no patterns.
-        expected_agents: BTreeSet<NodeName> = BTreeSet::new() =>
-            agents_file().named("expected_agents_file").live(),
+        expected_agents as expected_agents_file: BTreeSet<NodeName> = BTreeSet::new() =>
+            agents_file().live(),
         /// The state directory, in place of the default one. ACME, a relative `redb:` path, `follow` and `serve_config` need it.
         ///
         /// Like the [default](../operate/running.md#the-state-directory), it keeps the epoch, the QUIC keys and the list of
@@ -208,7 +209,7 @@ impl ProxySpec {
         self.reload_common(&mut new.base.common, &new.deny, Role::Proxy, &mut report);
         self.reload_keys(&mut new.base, "proxy", &mut report);
         let (key, is_default) = (
-            IDENTITY_LIMIT_KEY.to_owned(),
+            IDENTITY_LIMIT_KEY.to_string(),
             self.has_default_identity_limit,
         );
         if std::mem::replace(&mut new.has_default_identity_limit, is_default) != is_default
@@ -255,7 +256,7 @@ impl ProxySection {
     pub(super) fn check_rules(&self, check: &mut Checker<'_>) {
         if self.has_peers() && !has_dialable_address(check) {
             check.warn(
-                "quic.advertise",
+                &key!(quic.advertise),
                 "is not set, and quic.listen is not an address to dial: \
                  other proxies and agents discover this proxy, but cannot dial it; write advertise = [\"HOST:7443\"], \
                  or peer_advertise = \"HOST:7443\" if agents reach it only through a load balancer",
@@ -266,7 +267,7 @@ impl ProxySection {
             check.error(FOLLOW_KEY, "is set, but proxy.serve_config is too", remedy);
         }
         let key = check.first_set(SERVE_KEY, FOLLOW_KEY);
-        if check.is_set(key) && !check.is_set("proxy.state_dir") {
+        if check.is_set(key) && !check.is_set(&key!(proxy.state_dir)) {
             let remedy = "set it to a directory that the proxy may write";
             check.error(key, "needs proxy.state_dir", remedy);
         }
@@ -275,7 +276,7 @@ impl ProxySection {
         {
             let (notice, deadline) = (format_duration(notice), format_duration(deadline));
             check.error(
-                check.first_set("proxy.drain_notice", "proxy.drain_deadline"),
+                check.first_set(&key!(proxy.drain_notice), &key!(proxy.drain_deadline)),
                 format!("drain_notice ({notice}) is not under drain_deadline ({deadline}), which includes it"),
                 "lower drain_notice or raise drain_deadline",
             );
@@ -285,11 +286,11 @@ impl ProxySection {
 
 /// Whether the proxy listens on a specific address, or advertises one.
 fn has_dialable_address(check: &Checker<'_>) -> bool {
-    let listen = check.written("quic.listen");
+    let listen = check.written(&key!(quic.listen));
     let listen = listen.and_then(|listen| listen.as_str()?.parse::<SocketAddr>().ok());
     listen.is_some_and(|listen| !listen.ip().is_unspecified())
-        || check.is_set("quic.advertise")
-        || check.is_set("quic.peer_advertise")
+        || check.is_set(&key!(quic.advertise))
+        || check.is_set(&key!(quic.peer_advertise))
 }
 
 /// A line of `proxy.expected_agents_file`.

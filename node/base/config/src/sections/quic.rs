@@ -11,8 +11,8 @@ use super::transport::{TransportMode, WebSocketListen, http_proxy_or_off, listen
 use crate::checker::Checker;
 use crate::cores::SHARDS_MAX;
 use crate::declare::{Section as _, settings};
+use crate::full_key::{FullKey, key};
 use crate::http_proxy::HttpProxy;
-use crate::key::full_key;
 use crate::role::Role;
 use crate::units::{format_duration, format_size};
 use crate::values::{
@@ -20,7 +20,7 @@ use crate::values::{
     seconds, size, word,
 };
 
-pub(super) const IDENTITY_LIMIT_KEY: &str = "quic.connections_per_identity";
+pub(super) const IDENTITY_LIMIT_KEY: &FullKey = &key!(quic.connections_per_identity);
 
 settings! {
     /// Limits and timers of QUIC.
@@ -49,8 +49,8 @@ settings! {
         /// This is the flow-control window of a stream. On a path with high latency, a stream with a fast reader can
         /// grow to eight windows, and may fill them all if the reader then stalls. Values above 3 MiB act as 3 MiB.
         /// Under a memory limit below 1 GiB, the default is smaller, unless `buffer_bytes_max` is set.
-        stream_window_bytes: u32 = 2 << 20 =>
-            size(64 * KIB..=4 * MIB).named("stream_window").no_effect("beyond 3 MiB"),
+        stream_window_bytes as stream_window: u32 = 2 << 20 =>
+            size(64 * KIB..=4 * MIB).no_effect("beyond 3 MiB"),
         /// The number of stalled streams that do not block the others of their connection.
         ///
         /// The window of a connection holds this many stream windows, or `buffer_bytes_max` if that is more. Under
@@ -170,17 +170,17 @@ impl QuicSection {
         if role == Some(Role::Agent) {
             ignore_proxy_keys(check);
         }
-        if role == Some(Role::Proxy) && !check.is_set("quic.shards") {
+        if role == Some(Role::Proxy) && !check.is_set(&key!(quic.shards)) {
             let shards = (check.proxy_shards)();
             self.shards = Some(shards);
-            check.show("quic.shards", shards);
+            check.show(&key!(quic.shards), shards);
         }
         self.fit_memory_limit(check);
         if let (Some(advertise), Some(peer)) = (&self.advertise, &self.peer_advertise) {
             let bytes: usize = advertise.iter().chain(peer).map(String::len).sum();
             if bytes > PROFILE_ADDRESSES_BYTES_MAX {
                 check.error(
-                    "quic.advertise",
+                    &key!(quic.advertise),
                     format!("is too long: with quic.peer_advertise it has {bytes} bytes, over the limit of {PROFILE_ADDRESSES_BYTES_MAX}"),
                     "every gossip packet contains them: write fewer addresses, or a shorter name",
                 );
@@ -191,7 +191,7 @@ impl QuicSection {
         {
             let (buffer, window) = (format_size(buffer), format_size(window.into()));
             check.error(
-                "quic.buffer_bytes_max",
+                &key!(quic.buffer_bytes_max),
                 format!(
                     "{buffer} is under quic.stream_window ({window}), so one stream would exceed it"
                 ),
@@ -203,7 +203,7 @@ impl QuicSection {
         {
             let (keepalive, idle) = (format_duration(keepalive), format_duration(idle));
             check.error(
-                check.first_set("quic.keepalive", "quic.idle_timeout"),
+                check.first_set(&key!(quic.keepalive), &key!(quic.idle_timeout)),
                 format!("keepalive ({keepalive}) is not under half of idle_timeout ({idle})"),
                 "lower keepalive or raise idle_timeout, so that one lost packet does not end a connection",
             );
@@ -213,9 +213,9 @@ impl QuicSection {
 
     /// Lowers the defaults that the memory limit cannot hold, and warns of a written value.
     fn fit_memory_limit(&mut self, check: &mut Checker<'_>) -> Option<()> {
-        const BUFFER_KEY: &str = "quic.buffer_bytes_max";
-        const WINDOW_KEY: &str = "quic.stream_window";
-        const STALLED_KEY: &str = "quic.stalled_streams_max";
+        const BUFFER_KEY: &FullKey = &key!(quic.buffer_bytes_max);
+        const WINDOW_KEY: &FullKey = &key!(quic.stream_window);
+        const STALLED_KEY: &FullKey = &key!(quic.stalled_streams_max);
         let limit = check.memory_limit_bytes?;
         let mut window = u64::from(self.stream_window_bytes?);
         let mut buffer = self.buffer_bytes_max?;
@@ -261,7 +261,7 @@ impl QuicSection {
 fn ignore_proxy_keys(check: &mut Checker<'_>) {
     let keys = QuicSection::keys().into_iter();
     for key in keys.filter(|key| key.role == Some(Role::Proxy)) {
-        let key = full_key("quic", key.name);
+        let key = key!(quic).declared(&key);
         if check.is_set(&key) {
             check.warn(
                 &key,

@@ -16,11 +16,12 @@ use super::renewal::CredentialFiles;
 use super::tls::{CredentialsProblem, LoadedCredentials, check_time};
 use crate::DefaultStateDir;
 use crate::checker::Checker;
+use crate::full_key::{FullKey, key};
 use crate::input::{exists, read_text};
 use crate::join::JoinFile;
 use crate::last_read::access;
 
-pub(super) const AGENT_KEY: &str = "agent.state_dir";
+pub(super) const AGENT_KEY: &FullKey = &key!(agent.state_dir);
 
 /// The remedy for a damaged file of an enrolled identity.
 pub(super) const REPAIR: &str = "repair it, or remove it to enrol under a new name";
@@ -71,7 +72,7 @@ pub struct MountedSecret {
 /// Where a node saves identities.
 pub(super) struct SavePlace {
     /// The key of the config that names it, or that of the certificate for the default directory.
-    pub(super) key: &'static str,
+    pub(super) key: &'static FullKey,
     pub(super) directory: PathBuf,
     pub(super) secret: Option<MountedSecret>,
     /// `false` if the config names the directory, even if the default is the same one.

@@ -10,7 +10,7 @@ use mesh_proto::name::NodeName;
 use crate::checker::Checker;
 use crate::declare::section;
 use crate::errors::{nearest, quoted};
-use crate::key::full_key;
+use crate::full_key::{key, name};
 use crate::rights::texts;
 use crate::setting::Setting;
 use crate::values::string;
@@ -60,10 +60,10 @@ impl SetsSection {
     pub(super) fn validate(self, check: &mut Checker<'_>) -> Sets {
         let mut all = Vec::new();
         for (kind, sets) in [
-            ("user", self.user),
-            ("token", self.token),
-            ("ingress", self.ingress),
-            ("cluster", self.cluster),
+            (name!(sets, user), self.user),
+            (name!(sets, token), self.token),
+            (name!(sets, ingress), self.ingress),
+            (name!(sets, cluster), self.cluster),
         ] {
             for (name, members) in sets.unwrap_or_default() {
                 let set = members.map(|members| Set::of_principals(kind, &name, &members));
@@ -72,14 +72,13 @@ impl SetsSection {
         }
         for (name, members) in self.agent.unwrap_or_default() {
             let set = members.map(|members| Set::of_agents(&name, &members));
-            all.push(("agent", name, set));
+            all.push((name!(sets, agent), name, set));
         }
         let mut sets = BTreeMap::new();
         let mut kinds = BTreeMap::new();
         for (kind, name, mut set) in all {
             if let Some(other) = kinds.insert(name.clone(), kind) {
-                let [key, other] =
-                    [kind, other].map(|kind| full_key(&format!("sets.{kind}"), &name));
+                let [key, other] = [kind, other].map(|kind| key!(sets).entry(kind).entry(&name));
                 let what = format!("has the same name as {other} ({})", check.origin(&other));
                 set = check.reject(&key, what, "rename one of them");
             }

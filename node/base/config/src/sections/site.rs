@@ -36,7 +36,7 @@ use super::site_auth::{LoginUrl, SiteAuthSection};
 use super::site_table::SITES_INGRESSES_MAX;
 use crate::checker::Checker;
 use crate::declare::section;
-use crate::key::full_key;
+use crate::full_key::{FullKey, key};
 use crate::values::{
     boolean, duration, flag, host_field, integer, listen_address, millis, parsed, seconds, string,
     table, word,
@@ -388,18 +388,18 @@ impl SiteSection {
     pub(super) fn validate(
         self,
         check: &mut Checker<'_>,
-        table: &str,
+        table: &FullKey,
         clusters: Option<KnownClusters<'_>>,
         serving: Option<&[SocketAddr]>,
     ) -> Option<Site> {
         let destination = self.destination(check, table, clusters);
-        let redirects = check.is_set(&full_key(table, "redirect_to"));
+        let redirects = check.is_set(&key!(table as site, redirect_to));
         let keys = SiteKeys::of(&self);
         if let Some(keys) = &keys {
             warn_if_all_denied(check, table, &keys.allow_from, &keys.deny_from);
             if keys.client_requests_burst.is_some() && keys.client_requests_per_second.is_none() {
                 check.warn(
-                    &full_key(table, "client_requests_burst"),
+                    &key!(table as site, client_requests_burst),
                     "has no effect without client_requests_per_second",
                 );
             }
@@ -414,7 +414,7 @@ impl SiteSection {
             .target_path?
             .filter(|target_path| *target_path != path && !redirects);
         if target_path.is_some() {
-            check.warn(&full_key(table, "target_path"), "links in pages and Digest login fail when the path changes: give the service a host name of its own");
+            check.warn(&key!(table as site, target_path), "links in pages and Digest login fail when the path changes: give the service a host name of its own");
         }
         let target_host = self.target_host?;
         let second_name = target_host
@@ -456,18 +456,18 @@ impl SiteSection {
     fn destination(
         &self,
         check: &mut Checker<'_>,
-        table: &str,
+        table: &FullKey,
         clusters: Option<KnownClusters<'_>>,
     ) -> Option<SiteDestination> {
-        if check.is_set(&full_key(table, "redirect_to")) {
+        if check.is_set(&key!(table as site, redirect_to)) {
             self.check_redirect_keys(check, table);
             return self.redirect_to.clone()?.map(SiteDestination::Redirect);
         }
         if let Some(None) = self.agent {
-            check.missing::<()>(&full_key(table, "agent"), Self::agent().key.remedy());
+            check.missing::<()>(&key!(table as site, agent), Self::agent().key.remedy());
         }
         if let Some(None) = self.target {
-            check.missing::<()>(&full_key(table, "target"), Self::target().key.remedy());
+            check.missing::<()>(&key!(table as site, target), Self::target().key.remedy());
         }
         self.check_scheme(check, table);
         self.check_http_target(check, table);
@@ -483,7 +483,7 @@ impl SiteSection {
                 clusters.check_choice(check, table, choice);
             }
             (Some(Some(Templated::Template(_))), _) if standby.is_some() => check.error(
-                &full_key(table, "standby"),
+                &key!(table as site, standby),
                 Remedy::from("cannot be used with ")
                     .entry("agent", "{}")
                     .then(", because it would answer for every name"),

@@ -21,7 +21,7 @@ use super::site::Site;
 use crate::checker::Checker;
 use crate::declare::section;
 use crate::errors::WarningKind;
-use crate::key::full_key;
+use crate::full_key::{FullKey, key};
 use crate::secret::TokenTable;
 use crate::values::{boolean, integer, parsed};
 
@@ -85,10 +85,9 @@ impl SiteAuthSection {
     pub(super) fn load(
         self,
         check: &mut Checker<'_>,
-        table: &str,
+        table: &FullKey,
         is_open: bool,
     ) -> Option<IngressAuth> {
-        let key = |name: &str| format!("{table}.{name}");
         let Some(people) = self.sso.clone()?.filter(|_| !is_open) else {
             return self.load_without_sso(check, table, is_open);
         };
@@ -98,17 +97,25 @@ impl SiteAuthSection {
             || !self.copy_headers?.is_empty()
         {
             let remedy = "keep only one; sso can be combined only with tokens_file";
-            return check.reject(&key("auth"), "names both sso and another method", remedy);
+            return check.reject(
+                &key!(table as site, auth),
+                "names both sso and another method",
+                remedy,
+            );
         }
         // An error would keep the last entry in force.
         if people.is_empty() {
             check.warn(
-                &key("auth.sso"),
+                &key!(table as site, auth.sso),
                 "is empty, so every person is refused: add a group",
             );
         }
         let tokens = match self.tokens_file? {
-            Some(path) => Some(load_tokens(check, &key("auth.tokens_file"), &path)?),
+            Some(path) => Some(load_tokens(
+                check,
+                &key!(table as site, auth.tokens_file),
+                &path,
+            )?),
             None => None,
         };
         Some(IngressAuth::Sso(Arc::new(SsoAuth {
@@ -122,11 +129,13 @@ impl SiteAuthSection {
     fn load_without_sso(
         self,
         check: &mut Checker<'_>,
-        table: &str,
+        table: &FullKey,
         is_open: bool,
     ) -> Option<IngressAuth> {
-        for name in ["auth.sso_owns_wildcard", "auth.sso_port"] {
-            let key = format!("{table}.{name}");
+        for key in [
+            key!(table as site, auth.sso_owns_wildcard),
+            key!(table as site, auth.sso_port),
+        ] {
             if !is_open && check.is_set(&key) {
                 return check.reject(
                     &key,
@@ -182,7 +191,7 @@ impl Site {
     }
 
     /// Checks that only the proxies can receive the tickets for this site.
-    pub(super) fn check_sso_name(&self, check: &mut Checker<'_>, table: &str, sso: &SsoAuth) {
+    pub(super) fn check_sso_name(&self, check: &mut Checker<'_>, table: &FullKey, sso: &SsoAuth) {
         let remedy = if self.name == "*" {
             "give the site a host name".into()
         } else if self.name.starts_with('*') && !self.is_templated() && !sso.owns_wildcard {
@@ -196,25 +205,25 @@ impl Site {
             "would send logins to any server with a name that {} covers",
             self.name
         );
-        check.error(&format!("{table}.auth.sso"), what, remedy);
+        check.error(&key!(table as site, auth.sso), what, remedy);
     }
 }
 
 /// Checks that the sites with `sso` have exactly one `login_url`. Returns its key and its value.
 pub(super) fn find_login_url(
     check: &mut Checker<'_>,
-    sites: &[(String, Site)],
-) -> Option<(String, LoginUrl)> {
-    let mut urls = sites
-        .iter()
-        .filter_map(|(table, site)| Some((full_key(table, "login_url"), site.login_url.clone()?)));
+    sites: &[(FullKey, Site)],
+) -> Option<(FullKey, LoginUrl)> {
+    let mut urls = sites.iter().filter_map(|(table, site)| {
+        Some((key!(table as site, login_url), site.login_url.clone()?))
+    });
     let Some(first) = urls.next() else {
         let (table, _) = sites.iter().find(|(_, site)| site.sso().is_some())?;
         let remedy = Remedy::from("repeat ").command("setup sso").then(format!(
             " with --web-client-id, or add login_url to the site with the path {PATH}"
         ));
         return check.reject(
-            &format!("{table}.auth.sso"),
+            &key!(table as site, auth.sso),
             "needs a host at which browsers log in",
             remedy,
         );
@@ -229,7 +238,7 @@ pub(super) fn find_login_url(
 /// Checks that `url` leads to the site that has it.
 pub(super) fn check_login_url(
     check: &mut Checker<'_>,
-    key: &str,
+    key: &FullKey,
     url: &LoginUrl,
     sites: &SiteTable<Site>,
 ) {

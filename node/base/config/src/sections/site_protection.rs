@@ -13,7 +13,7 @@ use super::ingress::IngressConfig;
 use super::site::Site;
 use crate::ProxySpec;
 use crate::checker::Checker;
-use crate::key::full_key;
+use crate::full_key::{FullKey, key};
 
 /// The addresses of carrier-grade NAT (RFC 6598), which VPNs also use.
 const SHARED_ADDRESSES: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(100, 64, 0, 0), 10);
@@ -64,7 +64,7 @@ pub(super) fn compare<'a>(
             spec,
             protection,
             class,
-            is_from_snapshot: check.is_from_snapshot(&format!("ingress[{index}].listen")),
+            is_from_snapshot: check.is_from_snapshot(&key!(ingress[index].listen)),
         });
     }
     compared.sort_by_key(|ingress| ingress.protection.rank());
@@ -77,11 +77,11 @@ pub(super) fn compare<'a>(
 /// files, it therefore only narrows the site.
 pub(super) fn check_site(
     check: &mut Checker<'_>,
-    table: &str,
+    table: &FullKey,
     site: &mut Site,
     ingresses: &[ComparedIngress<'_>],
 ) {
-    if site.auth.is_some() || check.is_set(&full_key(table, "ingresses")) {
+    if site.auth.is_some() || check.is_set(&key!(table as site, ingresses)) {
         return;
     }
     let serving: Vec<_> = ingresses
@@ -109,7 +109,7 @@ pub(super) fn check_site(
         .then(" to serve it only there, or ")
         .entry("open", true)
         .then(" if it is public, or give it its own auth");
-    let key = full_key(table, "name");
+    let key = key!(table as site, name);
     if !check.is_from_snapshot(&key) {
         check.error(&key, what, remedy);
     } else if !serving.iter().all(|ingress| ingress.is_from_snapshot) {

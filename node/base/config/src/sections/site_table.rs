@@ -17,7 +17,7 @@ use super::site_protection;
 use crate::IngressProtocol;
 use crate::WarningKind;
 use crate::checker::Checker;
-use crate::key::full_key;
+use crate::full_key::{FullKey, key};
 use crate::reload::Reloaded;
 use crate::values::is_loopback;
 
@@ -49,7 +49,7 @@ pub(super) fn validate(
         .map(|(index, spec)| SitesIngress {
             spec,
             is_open: check
-                .written(&format!("ingress[{index}].open"))
+                .written(&key!(ingress[index].open))
                 .is_some_and(|open| open == true),
         })
         .collect();
@@ -59,7 +59,7 @@ pub(super) fn validate(
             serving.len()
         );
         check.error(
-            "ingress",
+            &key!(ingress),
             what,
             "remove some: each of them can serve all sites",
         );
@@ -68,7 +68,7 @@ pub(super) fn validate(
     if ingresses.is_some() && serving.is_empty() && !sections.is_empty() {
         check.warn_of(
             WarningKind::NoSitesIngress,
-            "site[0]",
+            &key!(site[0]),
             Remedy::from("no ingress serves the sites: add an ")
                 .list_section("ingress")
                 .then(" with ")
@@ -86,7 +86,7 @@ pub(super) fn validate(
     let compared = site_protection::compare(check, ingresses.unwrap_or_default());
     let mut sites = Vec::new();
     for (index, section) in sections.into_iter().enumerate() {
-        let table = format!("site[{index}]");
+        let table = key!(site[index]);
         let addresses = if section.may_list_redirects() {
             &with_redirects
         } else {
@@ -156,7 +156,7 @@ fn table_of(sites: impl Iterator<Item = Site>) -> Arc<SiteTable<Site>> {
 /// error.
 fn check_access(
     check: &mut Checker<'_>,
-    table: &str,
+    table: &FullKey,
     site: &Site,
     ingresses: &[SitesIngress<'_>],
 ) -> Option<()> {
@@ -175,24 +175,24 @@ fn check_access(
             if let Some(IngressConfig { listen, .. }) = plain.find(|spec| !is_loopback(spec.listen))
             {
                 let (key, secrets) = match auth.login() {
-                    Some(_) => ("forward_auth", "logins"),
-                    None => ("tokens_file", "tokens"),
+                    Some(_) => (key!(table as site, auth.forward_auth), "logins"),
+                    None => (key!(table as site, auth.tokens_file), "tokens"),
                 };
                 check.warn(
-                    &format!("{table}.auth.{key}"),
+                    &key,
                     format!("{secrets} cross the network to {listen} in the clear: add tls or redirect to that ingress"),
                 );
             }
         }
         Some(auth @ (IngressAuth::ClientCa(_) | IngressAuth::Users)) => {
             let key = if *auth == IngressAuth::Users {
-                "users"
+                key!(table as site, auth.users)
             } else {
-                "client_ca"
+                key!(table as site, auth.client_ca)
             };
             if !ingresses.is_empty() && plain.count() == ingresses.len() {
                 return check.reject(
-                    &format!("{table}.auth.{key}"),
+                    &key,
                     "needs tls: a client presents its certificate during the TLS handshake",
                     Remedy::from("add ")
                         .entry("tls", json!({ "cert": "…", "key": "…" }))
@@ -207,7 +207,7 @@ fn check_access(
 
 fn check_inherited_access(
     check: &mut Checker<'_>,
-    table: &str,
+    table: &FullKey,
     site: &Site,
     ingresses: &[SitesIngress<'_>],
 ) -> Option<()> {
@@ -215,13 +215,13 @@ fn check_inherited_access(
         .entry("open", true)
         .then(" if any client may use this site");
     let is_passthrough = site.scheme == SiteScheme::Passthrough;
-    let open_key = full_key(table, "open");
+    let open_key = key!(table as site, open);
     let denies_open = check.is_set(&open_key);
     for SitesIngress { spec, is_open } in ingresses {
         let (listen, has_auth) = (spec.listen, spec.auth != IngressAuth::Open);
         if has_auth && is_passthrough {
             let what = "the ingress's auth cannot be checked for \"passthrough\"";
-            return check.reject(&full_key(table, "scheme"), what, write_open);
+            return check.reject(&key!(table as site, scheme), what, write_open);
         }
         if *is_open && denies_open {
             let what =
@@ -242,7 +242,7 @@ fn check_inherited_access(
                     .entry("open", true)
                     .then(" to accept every client, here or in the ingress")
             };
-            return check.reject(&full_key(table, "name"), what, remedy);
+            return check.reject(&key!(table as site, name), what, remedy);
         }
     }
     Some(())
@@ -252,7 +252,7 @@ fn check_inherited_access(
 /// be meant for different sites. `tables` has the key and the name of each site.
 fn warn_if_uncertified(
     check: &mut Checker<'_>,
-    tables: &[(String, String)],
+    tables: &[(FullKey, String)],
     sites: &SiteTable<Site>,
     ingresses: &[SitesIngress<'_>],
 ) {
@@ -285,7 +285,7 @@ fn warn_if_uncertified(
             String::new()
         };
         check.warn(
-            &full_key(table, "name"),
+            &key!(table as site, name),
             format!(
                 "no certificate covers {name}{others}, so clients reject the TLS handshake: \
                  add one to tls of the ingress; a wildcard covers one label"
@@ -297,7 +297,7 @@ fn warn_if_uncertified(
 /// Compares each site with the first one of its name. Each site comes with the key of its table.
 fn check_shared_names(
     check: &mut Checker<'_>,
-    sites: &[(String, Site)],
+    sites: &[(FullKey, Site)],
     ingresses: &[SitesIngress<'_>],
 ) {
     let mut by_label = BTreeMap::new();
@@ -308,16 +308,16 @@ fn check_shared_names(
         if first_table == table {
             continue;
         }
-        let key = full_key(table, "name");
+        let key = key!(table as site, name);
         if same_label != table {
-            let place = check.origin(&full_key(same_label, "name"));
+            let place = check.origin(&key!(same_label as site, name));
             check.error(
                 &key,
                 format!("{} is already defined at {place}", site.label),
                 "remove one of the two",
             );
         } else if let Some(setting) = handshake_difference(first, site, ingresses) {
-            let place = check.origin(&full_key(first_table, "name"));
+            let place = check.origin(&key!(first_table as site, name));
             let what = format!(
                 "differs in {setting} from {} at {place}, but the TLS handshake comes before the path",
                 first.label
@@ -334,7 +334,7 @@ fn check_shared_names(
         {
             let other = first.destination();
             check.warn(
-                &full_key(table, "path"),
+                &key!(table as site, path),
                 format!(
                     "shares an origin with {other}, so their pages can read each other: \
                      use two host names unless they are one application"

@@ -16,7 +16,8 @@ use super::authorities::Authorities;
 use crate::checker::Checker;
 use crate::declare::{section, settings};
 use crate::errors::quoted;
-use crate::key::{Shape, full_key};
+use crate::full_key::{Table, key};
+use crate::key::Shape;
 use crate::setting::Setting;
 use crate::values::{
     boolean, dial_addresses, duration, name, parsed, path, seconds, string, table,
@@ -113,6 +114,14 @@ section! {
     }
 }
 
+impl Table for GroupRule {
+    type Section = GroupSection;
+}
+
+impl Table for JobRule {
+    type Section = JobSection;
+}
+
 settings! {
     /// Puts the people with some claims into a group.
     #[derive(Debug, Clone, PartialEq, Eq)]
@@ -198,14 +207,14 @@ impl SsoKeys {
             self.validate_people(check);
             self.validate_web_client(check);
         } else if !self.group.is_empty() || self.workload.is_empty() {
-            check.warn("sso", "lets no person log in: set sso.issuer");
+            check.warn(&key!(sso), "lets no person log in: set sso.issuer");
         }
         if !self.is_enabled() {
             return;
         }
         if self.proxies.is_empty() {
             let remedy = "write the addresses that users dial, as in [\"proxy.example.com:7443\"]";
-            check.missing::<()>("sso.proxies", remedy);
+            check.missing::<()>(&key!(sso.proxies), remedy);
         }
         ServiceSection::reserve(check, services, SERVICE, "[sso]");
     }
@@ -214,7 +223,7 @@ impl SsoKeys {
         if self.web_client_id.is_none() {
             if self.web_client_secret_file.is_some() || self.web_issuer.is_some() {
                 check.warn(
-                    "sso",
+                    &key!(sso),
                     "lets no person log in at sites: set sso.web_client_id",
                 );
             }
@@ -222,20 +231,20 @@ impl SsoKeys {
         }
         if self.web_client_secret_file.is_none() {
             let remedy = "name a file with the secret of sso.web_client_id";
-            check.missing::<()>("sso.web_client_secret_file", remedy);
+            check.missing::<()>(&key!(sso.web_client_secret_file), remedy);
         }
         let has_own_issuer = self.web_issuer.is_some() && self.web_issuer != self.issuer;
         // One registration can have several issuers.
         if self.web_client_id == self.client_id {
             check.error(
-                "sso.web_client_id",
+                &key!(sso.web_client_id),
                 "is the client of `mesh login`, whose codes no proxy may see",
                 "register a second client at the provider",
             );
         }
         if has_own_issuer && self.name_claim == "sub" {
             check.error(
-                "sso.name_claim",
+                &key!(sso.name_claim),
                 "is sub, which can differ between sso.issuer and sso.web_issuer",
                 "use a claim that is the same at both, such as email",
             );
@@ -244,15 +253,15 @@ impl SsoKeys {
 
     fn validate_people(&self, check: &mut Checker<'_>) {
         if self.client_id.is_none() {
-            check.missing::<()>("sso.client_id", "write the id that the provider shows");
+            check.missing::<()>(&key!(sso.client_id), "write the id that the provider shows");
         }
         if self.domain.is_none() && (self.name_claim == "email" || !self.other_domains.is_empty()) {
             let remedy = "write the domain of people's addresses, as in \"example.com\"";
-            check.missing::<()>("sso.domain", remedy);
+            check.missing::<()>(&key!(sso.domain), remedy);
         }
         if self.group.is_empty() {
             check.warn(
-                "sso",
+                &key!(sso),
                 Remedy::from("lets no person log in: add ").list_section("sso.group"),
             );
         }
@@ -261,7 +270,7 @@ impl SsoKeys {
             && let Some(index) = self.group.iter().position(lacks_domain)
         {
             check.warn(
-                &format!("sso.group[{index}].claims"),
+                &key!(sso.group[index].claims),
                 "also matches private Google accounts, which can have an address of your domain: add the claim hd",
             );
         }
@@ -331,7 +340,7 @@ fn claims() -> Setting<RequiredClaims> {
         }
         // A template whose variable is not set leaves such a value.
         if let Some((name, _)) = claims.iter().find(|(_, value)| value.is_empty()) {
-            return check.reject(&full_key(key, name), "is empty", "write the claim's value");
+            return check.reject(&key.entry(name), "is empty", "write the claim's value");
         }
         Some(claims)
     })

@@ -9,6 +9,7 @@ use mesh_proto::remedy::Remedy;
 use serde_json::json;
 
 use crate::checker::Checker;
+use crate::full_key::{FullKey, key};
 use crate::rights::texts;
 use crate::{Coverage, KnownClusters, Site, Via, WarningKind};
 
@@ -30,7 +31,7 @@ pub(super) fn warn(
     if sites.is_empty() {
         return;
     }
-    let mut warn = |key: &str, text: Remedy| check.warn_of(WarningKind::SsoBypass, key, text);
+    let mut warn = |key: &FullKey, text: Remedy| check.warn_of(WarningKind::SsoBypass, key, text);
     let scopes = distinct_scopes(grants);
     let policy = Policy::new(
         clusters.own.clone(),
@@ -41,7 +42,7 @@ pub(super) fn warn(
     for site in sites {
         if comparisons > COMPARISONS_MAX {
             warn(
-                "grant",
+                &key!(grant),
                 Remedy::from(
                     "there are too many to compare with all sites that have auth.sso: check with ",
                 )
@@ -65,13 +66,13 @@ pub(super) fn warn(
         let users = Vec::from_iter(grants[position].who.iter().filter(|it| it.kind() == "user"));
         let risk = risk(&list_first(&users, NAMES_MAX), labels);
         warn(
-            &format!("grant[{position}]"),
+            &key!(grant[position]),
             Remedy::from(format!("{risk}: visitors need no grant, so limit this one to other agents or services, as in ")).entry("targets", json!(["service:ssh"])),
         );
     }
     if let further @ 1.. = found.count() {
         warn(
-            "grant",
+            &key!(grant),
             Remedy::from(format!("{further} more grants let users bypass auth.sso: "))
                 .command("access --agent NAME")
                 .then(" lists them"),

@@ -8,12 +8,13 @@ use mesh_files::text::{decode_pem, decode_text};
 use super::proxy::ProxySection;
 use crate::checker::Checker;
 use crate::declare::section;
+use crate::full_key::{FullKey, key};
 use crate::http_proxy::PASSWORD_FILE_BYTES_MAX;
 use crate::input;
 use crate::store_url::{EtcdUrl, Password, StoreUrl};
 use crate::values::string;
 
-const URL: &str = "store.url";
+const URL: &FullKey = &key!(store.url);
 
 section! {
     StoreSection {
@@ -58,7 +59,7 @@ impl StoreSection {
 }
 
 /// The errors do not quote the URL, because it may contain a password.
-fn parse_url(check: &mut Checker<'_>, key: &str, text: &str) -> Option<StoreUrl> {
+fn parse_url(check: &mut Checker<'_>, key: &FullKey, text: &str) -> Option<StoreUrl> {
     match text.parse::<StoreUrl>() {
         Ok(StoreUrl::Etcd(_)) if !cfg!(feature = "etcd") => check.reject(
             key,
@@ -90,7 +91,7 @@ fn parse_url(check: &mut Checker<'_>, key: &str, text: &str) -> Option<StoreUrl>
     }
 }
 
-fn check_encodings(check: &mut Checker<'_>, key: &str, url: &EtcdUrl) {
+fn check_encodings(check: &mut Checker<'_>, key: &FullKey, url: &EtcdUrl) {
     let mut errors = Vec::new();
     if let Password::File(path) = &url.password {
         errors.push((

@@ -4,12 +4,13 @@ use mesh_os::{Feature, Unsupported};
 use serde_json::Value;
 
 use crate::checker::Checker;
+use crate::full_key::{FullKey, key};
 
 /// The sections that need a feature.
-const SECTIONS: [(&str, Feature); 3] = [
-    ("workload", Feature::Workloads),
-    ("kubernetes", Feature::Kubernetes),
-    ("sso", Feature::Signer),
+const SECTIONS: [(FullKey, Feature); 3] = [
+    (key!(workload), Feature::Workloads),
+    (key!(kubernetes), Feature::Kubernetes),
+    (key!(sso), Feature::Signer),
 ];
 
 /// Reports each such key. Returns `None` if there is one, because other errors would then distract from it.
@@ -22,7 +23,7 @@ pub(super) fn check_keys(check: &mut Checker<'_>) -> Option<()> {
 }
 
 /// Reports an error at `key` if this system lacks `feature`.
-pub(super) fn require(check: &mut Checker<'_>, key: &str, feature: Feature) -> Option<()> {
+pub(super) fn require(check: &mut Checker<'_>, key: &FullKey, feature: Feature) -> Option<()> {
     if (check.is_supported)(feature) {
         return Some(());
     }
@@ -30,21 +31,22 @@ pub(super) fn require(check: &mut Checker<'_>, key: &str, feature: Feature) -> O
     check.reject(key, error.problem(), error.remedy())
 }
 
-fn needed_features(check: &mut Checker<'_>) -> Vec<(String, Feature)> {
-    if check.written("role").is_some_and(|role| role == "proxy") {
-        return vec![("role".to_owned(), Feature::Proxy)];
+fn needed_features(check: &mut Checker<'_>) -> Vec<(FullKey, Feature)> {
+    if check
+        .written(&key!(role))
+        .is_some_and(|role| role == "proxy")
+    {
+        return vec![(key!(role), Feature::Proxy)];
     }
     // `mesh config show` writes an empty list for a repeated section that is not used.
     let is_used = |value: &Value| !value.as_array().is_some_and(Vec::is_empty);
     let sections = SECTIONS
         .into_iter()
         .filter(|(key, _)| check.written(key).is_some_and(is_used));
-    let mut needed: Vec<_> = sections
-        .map(|(key, feature)| (key.to_owned(), feature))
-        .collect();
-    let rules = (0..check.list_len("agent.allow")).map(|index| format!("agent.allow[{index}]"));
-    let services = (0..check.list_len("service")).map(|index| format!("service[{index}].address"));
-    for key in rules.chain(services).chain(["admin.listen".to_owned()]) {
+    let mut needed: Vec<_> = sections.collect();
+    let rules = (0..check.list_len(&key!(agent.allow))).map(|index| key!(agent.allow[index]));
+    let services = (0..check.list_len(&key!(service))).map(|index| key!(service[index].address));
+    for key in rules.chain(services).chain([key!(admin.listen)]) {
         let address = check.written(&key).and_then(Value::as_str);
         if address.is_some_and(|address| address.starts_with("unix:/")) {
             needed.push((key, Feature::UnixSockets));
@@ -79,7 +81,7 @@ mod tests {
             let (origins, mut report) = (Origins::default(), Report::default());
             let mut check = Checker::new(written, &origins, &mut report, 0);
             let needed = needed_features(&mut check);
-            let found: Vec<_> = needed.iter().map(|(key, _)| key.as_str()).collect();
+            let found: Vec<_> = needed.iter().map(|(key, _)| &**key).collect();
             assert_eq!(found.join(" "), keys);
             assert!(check_keys(&mut check).is_some());
             check.is_supported = |_| false;

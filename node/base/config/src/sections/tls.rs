@@ -16,12 +16,17 @@ use rustls::pki_types::UnixTime;
 use super::renewal::{self, CredentialFiles};
 use crate::checker::Checker;
 use crate::declare::section;
+use crate::full_key::{FullKey, key};
 use crate::input::{HUNG, HUNG_REMEDY};
 use crate::last_read::access;
 use crate::role::Role;
 use crate::setting::Setting;
 use crate::setup_layout::renew_command;
 use crate::values::path;
+
+const CA_KEY: &FullKey = &key!(tls.ca);
+const CERT_KEY: &FullKey = &key!(tls.cert);
+const PRIVATE_KEY: &FullKey = &key!(tls.key);
 
 section! {
     TlsSection {
@@ -54,15 +59,15 @@ pub(super) struct LoadedCredentials {
     pub(super) files: CredentialFiles,
     /// The addresses in a join file.
     pub(super) proxies: Vec<String>,
-    pub(super) cert_key: &'static str,
-    pub(super) ca_key: &'static str,
+    pub(super) cert_key: &'static FullKey,
+    pub(super) ca_key: &'static FullKey,
 }
 
 /// Loads the node's identity and authority, and checks that they belong together.
 pub(super) fn load(check: &mut Checker<'_>) -> Option<LoadedCredentials> {
-    if !check.is_set("tls") {
+    if !check.is_set(&key!(tls)) {
         return check.missing(
-            "tls",
+            &key!(tls),
             Remedy::from("write ")
                 .section("tls")
                 .then(" with ca, cert and key, which ")
@@ -72,10 +77,10 @@ pub(super) fn load(check: &mut Checker<'_>) -> Option<LoadedCredentials> {
         );
     }
     let [ca, cert, key] = [TlsSection::ca(), TlsSection::cert(), TlsSection::key()]
-        .map(|setting| setting.read(check, "tls"));
+        .map(|setting| setting.read(check, &key!(tls)));
     let (ca, cert, key) = (ca?, cert?, key?);
-    check.warn_if_readable("tls.key", &key);
-    let mut read = |name: &str, path: &Path| {
+    check.warn_if_readable(&key!(tls.key), &key);
+    let mut read = |name: &FullKey, path: &Path| {
         let read = |path: &Path| {
             certs::read_pem(path).map_err(|error| Arc::new(CredentialsError::from(error)))
         };
@@ -89,9 +94,9 @@ pub(super) fn load(check: &mut Checker<'_>) -> Option<LoadedCredentials> {
         }
     };
     let pems = [
-        read("tls.ca", &ca)?,
-        read("tls.cert", &cert)?,
-        read("tls.key", &key)?,
+        read(CA_KEY, &ca)?,
+        read(CERT_KEY, &cert)?,
+        read(PRIVATE_KEY, &key)?,
     ];
     let credentials =
         Credentials::from_read_files([(&ca, &pems[0]), (&cert, &pems[1]), (&key, &pems[2])]);
@@ -100,8 +105,8 @@ pub(super) fn load(check: &mut Checker<'_>) -> Option<LoadedCredentials> {
             credentials,
             files: CredentialFiles::Separate { cert, key },
             proxies: Vec::new(),
-            cert_key: "tls.cert",
-            ca_key: "tls.ca",
+            cert_key: CERT_KEY,
+            ca_key: CA_KEY,
         }),
         Err(error) => {
             let problem = CredentialsProblem::of(&error, &ca, &key);
@@ -250,7 +255,7 @@ fn pem_file() -> Setting<PathBuf> {
 
 /// A credentials error, as an error of the configuration.
 pub(super) struct CredentialsProblem {
-    pub(super) key: &'static str,
+    pub(super) key: &'static FullKey,
     pub(super) what: String,
     pub(super) remedy: Remedy,
 }
@@ -259,9 +264,9 @@ impl CredentialsProblem {
     pub(super) fn of(error: &CredentialsError, ca: &Path, key: &Path) -> Self {
         let issue = Remedy::from("issue one with ").command("certs issue");
         let key_of = |path: &Path| match path {
-            path if path == ca => "tls.ca",
-            path if path == key => "tls.key",
-            _ => "tls.cert",
+            path if path == ca => CA_KEY,
+            path if path == key => PRIVATE_KEY,
+            _ => CERT_KEY,
         };
         let at = |path: &Path, what: String, remedy: Remedy| Self {
             key: key_of(path),
@@ -360,7 +365,7 @@ impl CredentialsProblem {
                 "check the clock".into(),
             ),
             CredentialsError::NoClock => Self {
-                key: "tls.cert",
+                key: CERT_KEY,
                 what: "cannot be checked: this host's clock is before 1970".into(),
                 remedy: "set the clock".into(),
             },

@@ -9,6 +9,7 @@ use super::listeners::{WrittenPort, overlap};
 use super::quic::QuicSection;
 use crate::checker::Checker;
 use crate::errors::quoted;
+use crate::full_key::{FullKey, key};
 use crate::http_proxy::{self, HttpProxy};
 use crate::reload::Reloaded;
 use crate::setting::Setting;
@@ -124,12 +125,12 @@ impl TransportSettings {
     }
 
     /// Reports the URLs in the list at `list` if WebSocket is turned off.
-    pub(super) fn check_urls(&self, check: &mut Checker<'_>, list: &str) {
+    pub(super) fn check_urls(&self, check: &mut Checker<'_>, list: &FullKey) {
         if self.mode != TransportMode::Udp {
             return;
         }
         for index in 0..check.list_len(list) {
-            let key = format!("{list}[{index}]");
+            let key = list.index(index);
             let address = check.written(&key).and_then(Value::as_str);
             if let Some(url) = address.filter(|address| is_url(address)) {
                 let what = format!("{} needs WebSocket", quoted(url));
@@ -157,14 +158,14 @@ impl TransportSettings {
             address: other,
         } in ports.iter().filter(is_taken)
         {
-            let table = key.trim_end_matches(".listen");
-            let kind = check.written(&format!("{table}.kind"));
+            let table = key.parent();
+            let kind = check.written(&key!(table as ingress, kind));
             let taken = format!("{address} is taken by {key} ({range})");
             let (what, remedy) = if kind.is_none_or(|kind| kind != "http" && kind != "sites") {
                 (taken, ANOTHER)
-            } else if check.is_set(&format!("{table}.auth.client_ca"))
+            } else if check.is_set(&key!(table as ingress, auth.client_ca))
                 || check
-                    .written(&format!("{table}.auth.users"))
+                    .written(&key!(table as ingress, auth.users))
                     .is_some_and(|users| users == true)
             {
                 (
@@ -179,7 +180,7 @@ impl TransportSettings {
             } else {
                 continue;
             };
-            check.error("quic.websocket_listen", what, remedy);
+            check.error(&key!(quic.websocket_listen), what, remedy);
         }
     }
 }

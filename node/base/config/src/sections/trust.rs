@@ -10,6 +10,7 @@ use mesh_proto::remedy::Remedy;
 
 use crate::checker::Checker;
 use crate::declare::settings;
+use crate::full_key::{FullKey, key};
 use crate::reload::Reloaded;
 use crate::values::{allow_list, name, path};
 
@@ -63,12 +64,11 @@ pub(super) fn validate(
     let mut owners: BTreeMap<Vec<u8>, Cluster> = BTreeMap::new();
     let mut trusted: Vec<TrustConfig> = Vec::new();
     for (index, mut entry) in entries.into_iter().enumerate() {
-        let key = |name: &str| format!("trust[{index}].{name}");
         let is_own =
             |cluster: &mut Cluster| own.is_some_and(|own| own.identity().cluster == *cluster);
         if let Some(cluster) = entry.cluster.take_if(is_own) {
             check.error(
-                &key("cluster"),
+                &key!(trust[index].cluster),
                 format!("\"{cluster}\" is this proxy's own cluster"),
                 "name another one, or remove the section: proxy.allow has the targets for this cluster",
             );
@@ -77,12 +77,12 @@ pub(super) fn validate(
         let earlier = cluster.and_then(|cluster| indexes.insert(cluster.clone(), index));
         if let (Some(cluster), Some(earlier)) = (cluster, earlier) {
             check.error(
-                &key("cluster"),
+                &key!(trust[index].cluster),
                 format!("\"{cluster}\" is the cluster of trust[{earlier}] too"),
                 "put both into one; a file `ca` may hold several authorities of one cluster",
             );
         }
-        let load = |path| load_authority(check, &key("ca"), path, cluster, own);
+        let load = |path| load_authority(check, &key!(trust[index].ca), path, cluster, own);
         let Some(authority) = entry.ca.as_deref().and_then(load) else {
             continue;
         };
@@ -90,7 +90,7 @@ pub(super) fn validate(
             && let Some(other) = authority.keys().find_map(|key| owners.get(key))
         {
             check.error(
-                &key("ca"),
+                &key!(trust[index].ca),
                 format!("contains a key that the authority of {other} contains too"),
                 "two clusters with one authority cannot be distinguished, because its key can issue certificates of both: name the right file",
             );
@@ -124,7 +124,7 @@ pub(super) fn report_changes(running: &[TrustConfig], new: &[TrustConfig], repor
 
 fn load_authority(
     check: &mut Checker<'_>,
-    key: &str,
+    key: &FullKey,
     path: &Path,
     cluster: Option<&Cluster>,
     own: Option<&Credentials>,

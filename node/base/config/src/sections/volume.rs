@@ -8,9 +8,14 @@ use mesh_proto::name::ServiceName;
 use super::workload::absolute_path;
 use crate::checker::Checker;
 use crate::declare::settings;
+use crate::full_key::{FullKey, Table, name};
 use crate::input;
 use crate::setting::Setting;
 use crate::values::{boolean, name, path, table, word};
+
+impl Table for VolumeConfig {
+    type Section = VolumeSection;
+}
 
 settings! {
     /// A directory of the agent's host that developer sessions mount.
@@ -59,7 +64,7 @@ pub(super) fn volumes() -> Setting<Vec<VolumeConfig>> {
             for (first, other) in volumes[..index].iter().enumerate() {
                 if volume.name.is_some() && volume.name == other.name {
                     check.error(
-                        &format!("{key}[{index}].name"),
+                        &key.index(index).entry(name!(workload.volumes, name)),
                         format!("is the name of volumes[{first}] too"),
                         "give every volume a name of its own",
                     );
@@ -68,7 +73,7 @@ pub(super) fn volumes() -> Setting<Vec<VolumeConfig>> {
                     && (one.starts_with(other) || other.starts_with(one))
                 {
                     check.error(
-                        &format!("{key}[{index}].mount"),
+                        &key.index(index).entry(name!(workload.volumes, mount)),
                         format!("overlaps that of volumes[{first}]"),
                         "offer only the outer directory, or choose another path",
                     );
@@ -80,7 +85,7 @@ pub(super) fn volumes() -> Setting<Vec<VolumeConfig>> {
 }
 
 /// A missing directory is only a warning, because it may be mounted after the agent has started.
-fn check_directory(check: &mut Checker<'_>, key: &str, path: PathBuf) -> Option<PathBuf> {
+fn check_directory(check: &mut Checker<'_>, key: &FullKey, path: PathBuf) -> Option<PathBuf> {
     match input::metadata(&path) {
         Ok(found) if found.is_dir() => {}
         Ok(_) => {

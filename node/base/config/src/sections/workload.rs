@@ -25,8 +25,9 @@ use crate::checker::Checker;
 use crate::declare::settings;
 use crate::errors::quoted;
 use crate::files::resolved;
+use crate::full_key::{FullKey, key};
 use crate::input;
-use crate::key::{Shape, full_key};
+use crate::key::Shape;
 use crate::last_read::access;
 use crate::reload::Reloaded;
 use crate::setting::Setting;
@@ -177,13 +178,13 @@ impl SessionsConfig {
             let Some(name) = &service.name else { continue };
             if name.as_str() == SERVICE && !workloads.is_empty() {
                 check.error(
-                    &format!("service[{index}].name"),
+                    &key!(service[index].name),
                     format!("\"{SERVICE}\" is reserved for developer sessions"),
                     "choose another name",
                 );
             }
             let is_udp = service.protocol == Some(Protocol::UDP);
-            for key in ["listen", "check"].map(|key| format!("service[{index}].{key}")) {
+            for key in [key!(service[index].listen), key!(service[index].check)] {
                 if is_udp && check.is_set(&key) {
                     check.error(
                         &key,
@@ -200,7 +201,7 @@ impl SessionsConfig {
                     .filter(|address| reaches(address, listen))
                 {
                     check.error(
-                        &format!("service[{index}].listen"),
+                        &key!(service[index].listen),
                         format!("the agent would connect to itself at {address}"),
                         "choose another port for listen or address",
                     );
@@ -219,7 +220,7 @@ impl SessionsConfig {
                     .filter(|owner| *owner != name)
                 {
                     check.error(
-                        &format!("service[{index}]"),
+                        &key!(service[index]),
                         format!("\"{host}\" is a name of the service {owner} too"),
                         "remove the alias",
                     );
@@ -228,7 +229,7 @@ impl SessionsConfig {
         }
         for (index, workload) in workloads.iter().enumerate() {
             let has_tap = config.kubernetes.tap_image.is_some();
-            workload.check_intercepts(check, &format!("workload[{index}]"), services, has_tap);
+            workload.check_intercepts(check, &key!(workload[index]), services, has_tap);
         }
         config.workloads = workloads
             .into_iter()
@@ -356,20 +357,20 @@ impl WorkloadSection {
     fn check_intercepts(
         &self,
         check: &mut Checker<'_>,
-        table: &str,
+        table: &FullKey,
         services: &[ServiceSection],
         has_tap: bool,
     ) {
         let Some(names) = &self.intercept else { return };
         if names.is_empty() && self.intercept_all == Some(true) {
             check.warn(
-                &full_key(table, "intercept_all"),
+                &key!(table as workload, intercept_all),
                 "has no effect: list the services in workload.intercept",
             );
         }
         for (index, name) in names.iter().enumerate() {
             let Some(name) = name.name() else { continue };
-            let key = format!("{table}.intercept[{index}]");
+            let key = key!(table as workload, intercept).index(index);
             match services
                 .iter()
                 .find(|service| service.name.as_ref() == Some(name))
@@ -478,13 +479,13 @@ fn variables() -> Setting<BTreeMap<String, String>> {
             for (name, value) in &variables {
                 if !is_variable_name(name) {
                     check.error(
-                        &full_key(key, name),
+                        &key.entry(name),
                         "is not the name of a variable",
                         "use letters, digits and underscores, and no digit first",
                     );
                 } else if !is_variable_value(value) {
                     check.error(
-                        &full_key(key, name),
+                        &key.entry(name),
                         "has a NUL character or more than 127 KiB",
                         "put the value into one of workload.files",
                     );

@@ -10,6 +10,7 @@ use crate::Reloaded;
 use crate::checker::Checker;
 use crate::declare::{Section as _, section, settings};
 use crate::errors::Report;
+use crate::full_key::FullKey;
 use crate::origins::Origins;
 use crate::values::{dial_address, duration, integer, seconds};
 
@@ -25,7 +26,7 @@ settings! {
     }
     optional {
         /// The time limit.
-        timeout: Duration = seconds(5) => duration(seconds(1)..=seconds(90)).named("limit").live(),
+        timeout as limit: Duration = seconds(5) => duration(seconds(1)..=seconds(90)).live(),
         /// The peers.
         peers: Vec<String> = Vec::new() => dial_address().list().at_most(1, "remove some"),
     }
@@ -44,7 +45,7 @@ section! {
 fn read(written: Value) -> Result<Value, String> {
     let (origins, mut report) = (Origins::default(), Report::default());
     let mut check = Checker::new(written, &origins, &mut report, 0);
-    match SampleSection::read(&mut check, "").build() {
+    match SampleSection::read(&mut check, &FullKey::ROOT).build() {
         Some(_) => Ok(check.finish().0),
         None => Err(report.into_errors().to_string()),
     }

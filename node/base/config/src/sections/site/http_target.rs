@@ -7,7 +7,7 @@ use mesh_proto::site::NameMatch;
 use super::{Backend, IngressConfig, Site, SiteScheme, SiteSection, Templated};
 use crate::IngressProtocol;
 use crate::checker::Checker;
-use crate::key::full_key;
+use crate::full_key::{FullKey, key};
 
 impl Site {
     /// Like [`Self::backend`], for `http_target`.
@@ -32,12 +32,12 @@ impl Site {
     pub(crate) fn warn_if_http_is_unserved(
         &self,
         check: &mut Checker<'_>,
-        table: &str,
+        table: &FullKey,
         ingresses: &[IngressConfig],
     ) {
         if self.http_target.is_some() && !ingresses.iter().any(|it| it.serves_http_target(self)) {
             check.warn(
-                &full_key(table, "http_target"),
+                &key!(table as site, http_target),
                 Remedy::from("no ingress serves it: add an ")
                     .list_section("ingress")
                     .then(" with ")
@@ -67,8 +67,8 @@ impl SiteSection {
         )
     }
 
-    pub(super) fn check_http_target(&self, check: &mut Checker<'_>, table: &str) {
-        let key = full_key(table, "http_target");
+    pub(super) fn check_http_target(&self, check: &mut Checker<'_>, table: &FullKey) {
+        let key = key!(table as site, http_target);
         let (what, remedy) = match self.scheme.filter(|_| check.is_set(&key)) {
             Some(SiteScheme::Http | SiteScheme::Https) => (
                 Remedy::from("is only for ").entry("scheme", "passthrough"),

@@ -7,7 +7,7 @@ use mesh_proto::remedy::Remedy;
 
 use super::{IngressConfig, Site};
 use crate::checker::Checker;
-use crate::key::full_key;
+use crate::full_key::{FullKey, key};
 use crate::values::is_loopback;
 
 /// Which of the `sites` ingresses serve a site.
@@ -23,7 +23,7 @@ impl SiteIngresses {
     /// `named` is the site's key. `serving` has the addresses of the ingresses for sites, unless one is invalid.
     pub(super) fn select(
         check: &mut Checker<'_>,
-        table: &str,
+        table: &FullKey,
         site_name: &str,
         named: Option<Vec<SocketAddr>>,
         serving: Option<&[SocketAddr]>,
@@ -40,7 +40,7 @@ impl SiteIngresses {
             && let Some(unknown) = named.iter().find(|address| !serving.contains(address))
         {
             check.error(
-                &full_key(table, "ingresses"),
+                &key!(table as site, ingresses),
                 format!("no ingress serves sites at {unknown}"),
                 Remedy::from("copy the listen of an ")
                     .list_section("ingress")

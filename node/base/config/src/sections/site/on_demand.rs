@@ -7,7 +7,7 @@ use super::{
     AgentSelector, IngressConfig, KnownClusters, Site, SiteScheme, SiteSection, Templated,
 };
 use crate::checker::Checker;
-use crate::key::full_key;
+use crate::full_key::{FullKey, key};
 
 impl IngressConfig {
     /// Whether this ingress needs ACME for the single names of `site`.
@@ -31,10 +31,10 @@ impl SiteSection {
     pub(super) fn check_on_demand(
         &self,
         check: &mut Checker<'_>,
-        table: &str,
+        table: &FullKey,
         clusters: Option<KnownClusters<'_>>,
     ) {
-        let key = full_key(table, "acme_on_demand");
+        let key = key!(table as site, acme_on_demand);
         let (Some(true), Some(Some(agent)), Some(Some(target))) =
             (self.acme_on_demand, &self.agent, &self.target)
         else {

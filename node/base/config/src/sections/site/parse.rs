@@ -5,6 +5,7 @@ use mesh_proto::{HostName, Target};
 use super::{PLACEHOLDER, Templated};
 use crate::checker::Checker;
 use crate::errors::quoted;
+use crate::full_key::FullKey;
 use crate::sections::backend::{AgentSelector, parse_agents};
 
 /// The longest `path` and `target_path`.
@@ -13,7 +14,7 @@ const PATH_BYTES_MAX: usize = 1024;
 /// The characters of these paths besides letters and digits. Servers disagree about the meaning of others.
 const PATH_PUNCTUATION: &str = "/-._~@:+=,";
 
-pub(super) fn parse_name(check: &mut Checker<'_>, key: &str, text: &str) -> Option<String> {
+pub(super) fn parse_name(check: &mut Checker<'_>, key: &FullKey, text: &str) -> Option<String> {
     if text == "*" {
         return Some(text.to_owned());
     }
@@ -35,7 +36,7 @@ pub(super) fn parse_name(check: &mut Checker<'_>, key: &str, text: &str) -> Opti
     )
 }
 
-pub(super) fn parse_path(check: &mut Checker<'_>, key: &str, text: &str) -> Option<String> {
+pub(super) fn parse_path(check: &mut Checker<'_>, key: &FullKey, text: &str) -> Option<String> {
     let remedy = if !text.starts_with('/') {
         "begin it with a slash, as in \"/app\"".to_owned()
     } else if text.len() > PATH_BYTES_MAX {
@@ -59,7 +60,7 @@ pub(super) fn parse_path(check: &mut Checker<'_>, key: &str, text: &str) -> Opti
 
 pub(super) fn parse_site_agents(
     check: &mut Checker<'_>,
-    key: &str,
+    key: &FullKey,
     text: &str,
 ) -> Option<Templated<AgentSelector>> {
     if text == PLACEHOLDER {
@@ -77,7 +78,7 @@ pub(super) fn parse_site_agents(
 
 pub(super) fn parse_target(
     check: &mut Checker<'_>,
-    key: &str,
+    key: &FullKey,
     text: &str,
 ) -> Option<Templated<Target>> {
     let is_template = text.contains(PLACEHOLDER);

@@ -13,17 +13,17 @@ use serde_json::Value;
 use super::{IngressConfig, Site, SiteDestination, SiteSection};
 use crate::checker::Checker;
 use crate::declare::Section as _;
-use crate::key::full_key;
+use crate::full_key::{FullKey, key, name};
 
 /// The keys that a site with `redirect_to` may have. It may also have `open = true`, which changes nothing.
 const KEYS: [&str; 7] = [
-    "name",
-    "path",
-    "redirect_to",
-    "response_headers",
-    "allow_from",
-    "deny_from",
-    "ingresses",
+    name!(site, name),
+    name!(site, path),
+    name!(site, redirect_to),
+    name!(site, response_headers),
+    name!(site, allow_from),
+    name!(site, deny_from),
+    name!(site, ingresses),
 ];
 
 const URL_BYTES_MAX: usize = 2048;
@@ -140,7 +140,7 @@ impl Site {
     pub(crate) fn check_redirect_loop(
         &self,
         check: &mut Checker<'_>,
-        table: &str,
+        table: &FullKey,
         sites: &SiteTable<Self>,
         ingresses: &[&IngressConfig],
     ) {
@@ -174,18 +174,18 @@ impl Site {
             ),
         };
         let remedy = "write the URL of a site that has a target";
-        check.error(&full_key(table, "redirect_to"), what, remedy);
+        check.error(&key!(table as site, redirect_to), what, remedy);
     }
 }
 
 impl SiteSection {
     /// Rejects the keys that concern a target or its protection, and hides their defaults from `config show`.
-    pub(super) fn check_redirect_keys(&self, check: &mut Checker<'_>, table: &str) {
+    pub(super) fn check_redirect_keys(&self, check: &mut Checker<'_>, table: &FullKey) {
         for name in Self::keys().into_iter().map(|key| key.name) {
             if KEYS.contains(&name) {
                 continue;
             }
-            let key = full_key(table, name);
+            let key = table.entry(name);
             let remedy = match name {
                 "open" if self.open == Some(true) => continue,
                 "open" | "auth" => {

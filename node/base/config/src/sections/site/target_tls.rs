@@ -14,6 +14,7 @@ use rustls::pki_types::ServerName;
 use super::Site;
 use crate::checker::Checker;
 use crate::errors::quoted;
+use crate::full_key::FullKey;
 use crate::setting::Setting;
 use crate::values::parsed;
 
@@ -106,7 +107,7 @@ pub(super) fn key_pins() -> Setting<Vec<KeyPin>> {
 
 pub(super) fn parse_tls_name(
     check: &mut Checker<'_>,
-    key: &str,
+    key: &FullKey,
     text: &str,
 ) -> Option<TargetTlsName> {
     if text == REQUESTED_NAME {

@@ -9,6 +9,7 @@ use mesh_proto::name::{NodeName, ServiceName};
 
 use super::{SessionsConfig, WorkloadConfig, WorkloadSection};
 use crate::checker::Checker;
+use crate::full_key::key;
 use crate::sections::agent::check_unique_names;
 use crate::setting::Setting;
 use crate::values::parsed;
@@ -161,7 +162,7 @@ pub(super) fn check_names(
     namespaces: &[NodeName],
 ) {
     for (index, workload) in workloads.iter_mut().enumerate() {
-        let key = format!("workload[{index}].name");
+        let key = key!(workload[index].name);
         match &mut workload.name {
             Some(NameOrAny::Any) if namespaces.is_empty() => check.error(
                 &key,
@@ -185,34 +186,36 @@ pub(super) fn check_names(
         let has_kind = matches!(workload.kind, Some(Some(_)));
         if has_extra_kinds && (has_kind || matches!(workload.name, Some(NameOrAny::Name(_)))) {
             check.error(
-                &format!("workload[{index}].extra_kinds"),
+                &key!(workload[index].extra_kinds),
                 "applies only to the table \"*\" without a kind",
                 "remove one of these keys",
             );
         }
         for (key, is_set) in [
-            ("kind", has_kind),
+            (key!(workload[index].kind), has_kind),
             (
-                "other_containers",
+                key!(workload[index].other_containers),
                 workload
                     .other_containers
                     .as_ref()
                     .is_some_and(|it| !it.is_empty()),
             ),
             (
-                "pod_ports",
+                key!(workload[index].pod_ports),
                 workload.pod_ports.as_ref().is_some_and(|it| !it.is_empty()),
             ),
-            ("container", matches!(workload.container, Some(Some(_)))),
+            (
+                key!(workload[index].container),
+                matches!(workload.container, Some(Some(_))),
+            ),
         ] {
             if is_set && namespaces.is_empty() {
-                let key = format!("workload[{index}].{key}");
                 check.warn(&key, "has no effect: set kubernetes.namespace");
             }
         }
     }
     let names = workloads.iter().map(|workload| &workload.name);
-    check_unique_names(check, "workload", names);
+    check_unique_names(check, &key!(workload), names);
 }
 
 #[cfg(any(test, mesh_fuzz))]
