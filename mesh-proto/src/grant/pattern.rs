@@ -130,6 +130,13 @@ impl PrincipalPattern {
         self.kind
     }
 
+    /// Whether the pattern is `KIND:*`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn matches_whole_kind(&self) -> bool {
+        matches!(&self.names, Some(Names::Glob(glob)) if glob.0 == "*")
+    }
+
     /// Whether the pattern matches the principal by its name. A pattern of groups does not.
     #[must_use]
     pub fn matches(&self, principal: &Principal) -> bool {

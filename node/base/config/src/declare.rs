@@ -37,11 +37,11 @@ macro_rules! section {
     }) => {
         #[allow(dead_code, reason = "some sections are read key by key")]
         pub(crate) struct $section {
-            $(pub(super) $key: Option<$type>,)*
+            $(pub(crate) $key: Option<$type>,)*
         }
 
         impl $section {
-            $(pub(super) fn $key() -> $crate::setting::Setting<$type> {
+            $(pub(crate) fn $key() -> $crate::setting::Setting<$type> {
                 $setting.declared([$(stringify!($name),)? stringify!($key)][0], concat!($($doc, "\n"),+))
             })*
         }
@@ -138,7 +138,7 @@ macro_rules! stored_keys {
 macro_rules! settings {
     (
         $(#[$attribute:meta])*
-        pub struct $config:ident from $section:ident;
+        $visibility:vis struct $config:ident from $section:ident;
         $(required {
             $($(#[doc = $req_doc:literal])+ $req:ident: $req_type:ty => $req_setting:expr,)*
         })?
@@ -150,7 +150,7 @@ macro_rules! settings {
         $(default_fields { $($(#[$preset_doc:meta])+ $preset:ident: $preset_type:ty = $preset_value:expr,)* })?
     ) => {
         $(#[$attribute])*
-        pub struct $config {
+        $visibility struct $config {
             $($($(#[doc = $req_doc])+ pub $req: $req_type,)*)?
             $($($(#[doc = $opt_doc])+ pub $opt: $opt_type,)*)?
             $($($(#[$field_doc])+ pub $field: $field_type,)*)?
@@ -167,7 +167,7 @@ macro_rules! settings {
 
         impl $section {
             /// Builds the config if all of its values are valid.
-            pub(super) fn build(self, $($($field: $field_type,)*)?) -> Option<$config> {
+            pub(crate) fn build(self, $($($field: $field_type,)*)?) -> Option<$config> {
                 Some($config {
                     $($($req: self.$req?,)*)?
                     $($($opt: self.$opt?,)*)?
@@ -189,7 +189,7 @@ macro_rules! settings {
             }
 
             /// Reports the keys in which `new` differs, and reverts those that need a restart.
-            pub(super) fn reload_keys(
+            pub(crate) fn reload_keys(
                 &self,
                 new: &mut Self,
                 table: &str,

@@ -107,6 +107,8 @@ pub mod testing;
 #[cfg(test)]
 mod tests;
 
+pub use mesh_proto::remedy::{Format, Remedy};
+
 pub use access::{AccessRules, AccessSummary, Closed, Coverage, Credential, Entrance, Offer, Via};
 pub use auth_files::AuthFiles;
 pub use checker::LINES_FILE_BYTES_MAX;
@@ -130,7 +132,6 @@ pub use load::{
 };
 pub use load::{Sources, load_at_reload};
 pub use loaded::{Loaded, load};
-pub use mesh_proto::remedy::{Format, Remedy};
 pub use origins::Origin;
 pub use parse::split_list;
 pub use plan::ReloadPlan;
@@ -143,7 +144,8 @@ pub use sections::acme::{AccountBinding, AcmeSettings};
 pub use sections::admin::{AdminConfig, AdminListen, MetricsConfig};
 pub use sections::agent::{AgentConfig, ServiceConfig};
 pub use sections::agent_choice::{AgentChoice, Preference};
-pub use sections::auth::{AuthFile, IngressAuth};
+pub use sections::auth::IngressAuth;
+pub use sections::auth::files::AuthFile;
 pub use sections::authorities::Authorities;
 pub use sections::backend::{AgentSelector, AliasRule, Backend, KnownClusters, ProxyVersion};
 pub use sections::clients::{ClientNetworks, RefusedAddress};

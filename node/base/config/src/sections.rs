@@ -438,7 +438,7 @@ fn read_proxy(
         ingress_family::adapt(check, common.quic.listen, served, &spec.sites, ingresses);
     }
     if let Some((own, grants)) = own.zip(grants.as_deref()) {
-        auth::warn_of_node_certificates(check, own, grants, dial_needs_grant);
+        auth::node_certificates::warn(check, own, grants, dial_needs_grant);
         let sites = Vec::from_iter(spec.sites.iter().filter(|it| it.sso().is_some()));
         let clusters = KnownClusters {
             own: &own.identity().cluster,

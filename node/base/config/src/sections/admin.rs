@@ -6,7 +6,8 @@ use std::path::PathBuf;
 use mesh_proto::remedy::Remedy;
 use serde_json::json;
 
-use super::auth::{IngressAuth, load_tokens};
+use super::auth::IngressAuth;
+use super::auth::files::load_tokens;
 use crate::checker::Checker;
 use crate::declare::{section, settings};
 use crate::errors::quoted;

@@ -126,7 +126,7 @@ fn reload_listener<T>(
         (Some(running), Some(new)) => reload(running, new, table, report),
         (None, None) => {}
         (Some(_), None) | (None, Some(_)) => {
-            report.changed.push(full_key(table, name!(admin, listen)))
+            report.changed.push(full_key(table, name!(admin, listen)));
         }
     }
 }

@@ -10,7 +10,9 @@ use mesh_proto::target::{HostName, without_brackets};
 use serde_json::json;
 
 use super::acme::AcmeSettings;
-use super::auth::{AuthFile, AuthMethod, IngressAuth, IngressAuthSection, auth_forms};
+use super::auth::IngressAuth;
+use super::auth::files::AuthFile;
+use super::auth::table::{AuthMethod, IngressAuthSection, auth_forms};
 use super::clients::{ClientNetworks, allow_from, deny_from, warn_if_all_denied};
 use super::ingress_gateway::use_connect;
 use super::ingress_kind::{KindKeys, KindSection, KindSpec};

@@ -26,7 +26,7 @@ use crate::values::{
 };
 
 /// The declaration of a kind.
-pub(super) struct KindSpec {
+pub(crate) struct KindSpec {
     /// The value of the key `kind`.
     pub(super) name: &'static str,
     /// Whether the protocol can carry a token.

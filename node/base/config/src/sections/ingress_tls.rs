@@ -91,7 +91,7 @@ fn dns_names(leaf: &Inspection) -> Vec<String> {
 }
 
 /// One table of `tls`.
-pub(super) enum TlsEntry {
+pub(crate) enum TlsEntry {
     Files(Arc<IngressCertificate>),
     Acme(AcmeSettings),
 }

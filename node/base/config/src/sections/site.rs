@@ -103,7 +103,7 @@ pub enum SiteScheme {
 
 /// A value, or its text with [`PLACEHOLDER`] in it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Templated<T> {
+pub(crate) enum Templated<T> {
     Fixed(T),
     Template(String),
 }

@@ -16,7 +16,9 @@ use mesh_proto::site::SiteTable;
 use mesh_proto::target::{HostName, split_port};
 use serde_json::json;
 
-use super::auth::{AuthMethod, IngressAuth, IngressAuthSection, load_tokens};
+use super::auth::IngressAuth;
+use super::auth::files::load_tokens;
+use super::auth::table::{AuthMethod, IngressAuthSection};
 use super::site::Site;
 use crate::checker::Checker;
 use crate::declare::section;

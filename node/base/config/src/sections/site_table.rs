@@ -7,7 +7,8 @@ use mesh_proto::remedy::Remedy;
 use mesh_proto::site::SiteTable;
 use serde_json::json;
 
-use super::auth::{IngressAuth, auth_forms};
+use super::auth::IngressAuth;
+use super::auth::table::auth_forms;
 use super::backend::KnownClusters;
 use super::https_ingress;
 use super::ingress::IngressConfig;
