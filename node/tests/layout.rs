@@ -11,15 +11,28 @@ use std::path::{Path, PathBuf};
 
 const ARCHITECTURE: &str = include_str!("../../docs/internals/architecture.md");
 
-/// The directories of the crates that have layers.
-const LAYERED: [&str; 6] = ["cli", "proxy", "agent", "develop", "link", "config"];
+/// The start of the table of a crate's folders, before the crate's name.
+const TABLE_HEAD: &str = "| folder of `";
+
+/// Every file may import this module, so no table lists it.
+const LOG_TARGETS: &str = "log_target";
 
 /// The row for all files and folders that a table does not name.
 const OTHERS: &str = "*";
 
+/// Returns the names of the crates that have a table of layers.
+fn layered() -> Vec<&'static str> {
+    let heads = ARCHITECTURE
+        .lines()
+        .filter_map(|line| line.strip_prefix(TABLE_HEAD));
+    let names: Vec<_> = heads.filter_map(|rest| rest.split('`').next()).collect();
+    assert!(names.contains(&"mesh-proxy"));
+    names
+}
+
 /// Returns the row of each folder of a crate, from 0 at the top.
-fn rows(directory: &str) -> BTreeMap<&'static str, usize> {
-    let head = format!("| folder of `mesh-{directory}` | contents |");
+fn rows(name: &str) -> BTreeMap<&'static str, usize> {
+    let head = format!("{TABLE_HEAD}{name}` | contents |");
     let table = ARCHITECTURE.lines().skip_while(|line| *line != head);
     let rows = table.skip(2).take_while(|line| line.starts_with('|'));
     let cells = rows.map(|row| row.split('|').nth(1).unwrap());
@@ -49,9 +62,11 @@ struct Source {
     code: String,
 }
 
-/// Reads the crate whose root is in this directory of `node`.
+/// Reads the modules in this directory of the repository.
 fn sources(directory: &str) -> Vec<Source> {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join(directory);
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("..")
+        .join(directory);
     let (mut unread, mut sources) = (vec![root.clone()], Vec::new());
     while let Some(whole) = unread.pop() {
         let path = whole.strip_prefix(&root).unwrap().to_owned();
@@ -121,36 +136,37 @@ fn root_names<'a>(code: &'a str, depth: usize, names: &mut Vec<&'a str>) {
     }
 }
 
-fn layered_sources(directory: &str) -> Vec<Source> {
-    let mut all = sources(&format!("{directory}/src"));
-    all.retain(|source| source.folder != "lib");
+fn layered_sources(name: &str) -> Vec<Source> {
+    let mut all = sources(&format!("{}/src", crates::named(name).directory));
+    all.retain(|source| source.folder != "lib" && source.folder != LOG_TARGETS);
     all
 }
 
 #[test]
 fn the_tables_have_every_folder() {
-    for directory in LAYERED {
-        let sources = layered_sources(directory);
-        let rows = rows(directory);
+    for package in layered() {
+        let sources = layered_sources(package);
+        let rows = rows(package);
         let found: BTreeSet<&str> = sources
             .iter()
             .map(|source| row_name(&rows, &source.folder))
             .collect();
-        assert_eq!(found, rows.keys().copied().collect());
+        assert_eq!(found, rows.keys().copied().collect(), "{package}");
     }
 }
 
 #[test]
 fn no_import_runs_upwards() {
     let mut faults = BTreeSet::new();
-    for directory in LAYERED {
-        let rows = rows(directory);
-        for source in layered_sources(directory) {
+    for package in layered() {
+        let rows = rows(package);
+        for source in layered_sources(package) {
             for name in source.imports() {
                 // `lib.rs` declares these types.
                 let folder = match name {
                     "Proxy" => "start",
                     "Cli" => "help",
+                    LOG_TARGETS => continue,
                     _ => row_name(&rows, name),
                 };
                 let fault = match rows.get(folder) {
@@ -161,7 +177,7 @@ fn no_import_runs_upwards() {
                     None => "is no folder: import the item by the path of its file",
                 };
                 let path = source.path.display();
-                faults.insert(format!("{directory}/src/{path}: `{name}` {fault}"));
+                faults.insert(format!("{package}: src/{path}: `{name}` {fault}"));
             }
         }
     }
@@ -189,12 +205,16 @@ fn imports_are_found_in_every_spelling() {
 
 #[test]
 fn the_checks_of_a_host_import_no_verb() {
-    let mut sources = sources("cli/src/operate");
+    let mut sources = sources("node/cli/src/operate");
     sources.retain(|source| source.folder == "checks");
     assert!(!sources.is_empty());
     for mut source in sources {
         source.code = source.code.replace("crate::operate::", "crate::");
-        for name in source.imports() {
+        for name in source
+            .imports()
+            .into_iter()
+            .filter(|name| *name != LOG_TARGETS)
+        {
             assert_eq!(name, "checks", "{}", source.path.display());
         }
     }
@@ -202,7 +222,7 @@ fn the_checks_of_a_host_import_no_verb() {
 
 #[test]
 fn the_command_line_and_the_agent_have_few_modules_at_the_top() {
-    for directory in ["cli", "agent"] {
-        assert!(rows(directory).len() <= 12, "{directory}");
+    for package in ["mesh-cli", "mesh-agent"] {
+        assert!(rows(package).len() <= 12, "{package}");
     }
 }

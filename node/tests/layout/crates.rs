@@ -1,6 +1,6 @@
-//! The dependencies of the crates against the picture and the table of the crates.
+//! The crates of the workspace against their table and their picture in the page on the architecture.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
@@ -8,93 +8,131 @@ use toml::Table;
 
 use super::ARCHITECTURE;
 
-struct Crate {
-    /// Its line in the picture, from the top.
-    line: usize,
-    /// The crates of the table that it names in its manifest, except for its tests and the fuzzer.
-    dependencies: BTreeSet<String>,
+/// A row of the table.
+pub(super) struct Crate {
+    pub(super) name: &'static str,
+    /// From the root of the repository.
+    pub(super) directory: &'static str,
     /// The crates that it must not reach, not even through others.
     forbidden: Vec<&'static str>,
 }
 
-fn crates() -> BTreeMap<&'static str, Crate> {
-    let (_, section) = ARCHITECTURE.split_once("## Crates").unwrap();
-    let picture = section.split("```").nth(1).unwrap();
-    let table = section.lines().skip_while(|line| !line.starts_with("|---"));
+/// Returns the crates of the product. Each comes before its dependencies.
+pub(super) fn all() -> Vec<Crate> {
+    let table = section()
+        .lines()
+        .skip_while(|line| !line.starts_with("|---"));
     let rows = table.skip(1).take_while(|line| line.starts_with('|'));
-
-    let mut crates = BTreeMap::new();
-    for row in rows {
+    rows.map(|row| {
         let cells: Vec<&str> = row.split('|').collect();
-        let name = quoted(cells[1])[0];
-        let has_name = |line: &str| line.split_whitespace().any(|word| word == name);
-        let line = picture.lines().position(has_name);
-        let found = Crate {
-            line: line.unwrap_or_else(|| panic!("the picture lacks {name}")),
-            dependencies: dependencies(quoted(cells[2])[0]),
+        Crate {
+            name: quoted(cells[1])[0],
+            directory: quoted(cells[2])[0],
             forbidden: quoted(cells[4]),
-        };
-        crates.insert(name, found);
-    }
-    crates
+        }
+    })
+    .collect()
+}
+
+pub(super) fn named(name: &str) -> Crate {
+    let found = all().into_iter().find(|row| row.name == name);
+    found.unwrap_or_else(|| panic!("the table lacks {name}"))
+}
+
+fn section() -> &'static str {
+    ARCHITECTURE.split_once("## Crates").unwrap().1
 }
 
 fn quoted(cell: &str) -> Vec<&str> {
     cell.split('`').skip(1).step_by(2).collect()
 }
 
-fn dependencies(directory: &str) -> BTreeSet<String> {
+fn manifest(directory: &str) -> Table {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let text = fs::read_to_string(root.join(directory).join("Cargo.toml")).unwrap();
-    let manifest: Table = text.parse().unwrap();
+    text.parse().unwrap()
+}
 
-    let mut lists = vec![manifest.get("dependencies")];
-    if let Some(targets) = manifest.get("target") {
-        for (condition, target) in targets.as_table().unwrap() {
-            if condition != "cfg(mesh_fuzz)" {
-                lists.push(target.get("dependencies"));
+fn is_of_product(name: &str) -> bool {
+    (name.starts_with("mesh-") && name != "mesh-harness") || name == "certs" || name == "node"
+}
+
+impl Crate {
+    /// The crates of the product that its manifest names, except for its tests and the fuzzer.
+    fn dependencies(&self) -> BTreeSet<String> {
+        let manifest = manifest(self.directory);
+        let mut lists = vec![manifest.get("dependencies")];
+        if let Some(targets) = manifest.get("target") {
+            for (condition, target) in targets.as_table().unwrap() {
+                if condition != "cfg(mesh_fuzz)" {
+                    lists.push(target.get("dependencies"));
+                }
             }
         }
+        let lists = lists.into_iter().flatten();
+        let names = lists.flat_map(|list| list.as_table().unwrap().keys());
+        names.filter(|name| is_of_product(name)).cloned().collect()
     }
-    let names = lists
-        .into_iter()
-        .flatten()
-        .flat_map(|list| list.as_table().unwrap().keys());
-    let is_ours = |name: &&String| name.starts_with("mesh-") || *name == "certs";
-    names
-        .filter(is_ours)
-        .filter(|name| *name != "mesh-commit")
-        .cloned()
-        .collect()
 }
 
 #[test]
-fn a_crate_depends_only_on_lower_lines_of_the_picture() {
-    let crates = crates();
-    for (name, upper) in &crates {
-        for dependency in &upper.dependencies {
-            let lower = crates.get(&**dependency);
-            let lower = lower.unwrap_or_else(|| panic!("the table lacks {dependency}"));
-            assert!(lower.line > upper.line, "{name} depends on {dependency}");
+fn the_table_and_the_picture_have_every_crate() {
+    let workspace = manifest(".");
+    let declared = workspace["workspace"]["dependencies"].as_table().unwrap();
+    let picture = section().split("```").nth(1).unwrap();
+    for (name, dependency) in declared.iter().filter(|(name, _)| is_of_product(name)) {
+        assert_eq!(dependency["path"].as_str(), Some(named(name).directory));
+        let is_shown = picture.split_whitespace().any(|word| word == name);
+        assert!(is_shown, "the picture lacks {name}");
+    }
+}
+
+#[test]
+fn a_crate_depends_only_on_later_rows() {
+    let crates = all();
+    for (index, upper) in crates.iter().enumerate() {
+        for dependency in upper.dependencies() {
+            let is_later = crates[index + 1..].iter().any(|row| row.name == dependency);
+            assert!(is_later, "{} depends on {dependency}", upper.name);
         }
     }
 }
 
 #[test]
 fn no_crate_reaches_what_it_must_not_know() {
-    let crates = crates();
-    assert!(crates["mesh-proxy"].forbidden.contains(&"mesh-develop"));
-    for (name, start) in &crates {
-        let mut unread: Vec<&String> = start.dependencies.iter().collect();
+    assert!(named("mesh-proxy").forbidden.contains(&"mesh-user"));
+    for start in all() {
+        let mut unread: Vec<String> = start.dependencies().into_iter().collect();
         let mut reached = BTreeSet::new();
         while let Some(next) = unread.pop() {
-            if reached.insert(next.as_str()) {
-                unread.extend(&crates[next.as_str()].dependencies);
+            if reached.insert(next.clone()) {
+                unread.extend(named(&next).dependencies());
             }
         }
         for forbidden in &start.forbidden {
-            assert!(crates.contains_key(forbidden), "{forbidden} is no crate");
-            assert!(!reached.contains(forbidden), "{name} reaches {forbidden}");
+            let forbidden = named(forbidden).name;
+            assert!(
+                !reached.contains(forbidden),
+                "{} reaches {forbidden}",
+                start.name
+            );
+        }
+    }
+}
+
+#[test]
+fn the_tunnel_knows_no_other_product() {
+    let is_tunnel = |row: &Crate| {
+        let shared = ["node/tunnel/", "node/base/", "certs", "mesh-proto"];
+        shared.iter().any(|start| row.directory.starts_with(start))
+    };
+    for tunnel in all().iter().filter(|row| is_tunnel(row)) {
+        for dependency in tunnel.dependencies() {
+            assert!(
+                is_tunnel(&named(&dependency)),
+                "{} depends on {dependency}",
+                tunnel.name
+            );
         }
     }
 }

@@ -2,36 +2,18 @@
 
 use std::path::Path;
 
-use super::sources;
+use super::{crates, sources};
 
-/// The roots of the crates, relative to `node`. `mesh-session` is built only for Linux.
-const CRATES: &[&str] = &[
-    "../certs/src",
-    "../mesh-proto/src",
-    "src",
-    "agent/src",
-    "app/src",
-    "cli/src",
-    "config/src",
-    "link/src",
-    "store/src",
-    "user/src",
-    "develop/src",
-    "pool/src",
-    "io/src",
-    "library/src",
-    "proxy/src",
-    "quic/src",
-];
+/// The platform layer, and the crates that are built only for Linux or Unix.
+const SYSTEM_CRATES: [&str; 3] = ["mesh-os", "mesh-session", "mesh-sftp"];
 
 /// The modules whose declaration has a condition.
-const SYSTEM_MODULES: [&str; 6] = [
-    "develop/src/tap",
-    "develop/src/workload",
-    "cli/src/user/session",
-    "cli/src/user/tap",
-    "config/src/api/sftp",
-    "link/src/paths",
+const SYSTEM_MODULES: [&str; 5] = [
+    "node/sessions/develop/src/tap",
+    "node/sessions/develop/src/workload",
+    "node/cli/src/user/session",
+    "node/cli/src/user/tap",
+    "node/base/link/src/paths",
 ];
 
 /// The starts of paths and texts that only some systems have.
@@ -100,9 +82,12 @@ fn system_uses(path: &Path, code: &str) -> Vec<String> {
 #[test]
 fn only_the_platform_layer_knows_the_system() {
     let mut faults = Vec::new();
-    for root in CRATES {
-        for source in sources(root) {
-            let path = Path::new(root).join(source.path.with_extension(""));
+    let mut portable = crates::all();
+    portable.retain(|row| !SYSTEM_CRATES.contains(&row.name));
+    for row in portable {
+        let root = format!("{}/src", row.directory);
+        for source in sources(&root) {
+            let path = Path::new(&root).join(source.path.with_extension(""));
             let uses = system_uses(&path, &source.code);
             faults.extend(
                 uses.iter()
@@ -116,19 +101,19 @@ fn only_the_platform_layer_knows_the_system() {
 #[test]
 fn uses_of_the_system_are_found() {
     for (path, code, count) in [
-        ("io/src/net", "use std::os::fd::AsFd;", 2),
-        ("io/src/net", "nix::unistd::getpid()", 1),
-        ("io/src/net", "mesh_os::net::unix::connect()", 0),
-        ("io/src/net", "if cfg!(windows) {}", 1),
+        ("node/base/io/src/net", "use std::os::fd::AsFd;", 2),
+        ("node/base/io/src/net", "nix::unistd::getpid()", 1),
+        ("node/base/io/src/net", "mesh_os::net::unix::connect()", 0),
+        ("node/base/io/src/net", "if cfg!(windows) {}", 1),
         (
-            "io/src/net",
+            "node/base/io/src/net",
             "#[cfg(not(target_os = \"linux\"))]\nfn a() {}",
             1,
         ),
-        ("io/src/net", "#[cfg(test)]\nmod unix;", 0),
-        ("io/src/lib", "#[cfg(unix)]\nmod tap;", 1),
-        ("cli/src/user", "#[cfg(unix)]\npub(crate) mod tap;", 0),
-        ("cli/src/user/tap/process", "use nix::unistd;", 0),
+        ("node/base/io/src/net", "#[cfg(test)]\nmod unix;", 0),
+        ("node/base/io/src/lib", "#[cfg(unix)]\nmod tap;", 1),
+        ("node/cli/src/user", "#[cfg(unix)]\npub(crate) mod tap;", 0),
+        ("node/cli/src/user/tap/process", "use nix::unistd;", 0),
     ] {
         assert_eq!(system_uses(Path::new(path), code).len(), count, "{code}");
     }

@@ -166,29 +166,15 @@ fn calls(methods: &[&str]) -> Vec<(String, String)> {
 
 /// Returns the files of the product's crates, without their tests.
 fn sources() -> Vec<String> {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    let mut unread = Vec::from(
-        [
-            "cli/src",
-            "app/src",
-            "proxy/src",
-            "io/src",
-            "config/src",
-            "link/src",
-            "store/src",
-            "user/src",
-            "session/src",
-            "agent/src",
-            "develop/src",
-            "pool/src",
-            "../certs/src",
-            "../mesh-proto/src",
-        ]
-        .map(|it| root.join(it)),
-    );
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+    let mut unread = Vec::from(["node", "certs", "mesh-proto"].map(|name| root.join(name)));
     let mut sources = Vec::new();
     while let Some(path) = unread.pop() {
-        if path.file_stem().is_some_and(|name| name == "tests") {
+        let name = path.file_stem().unwrap_or_default();
+        if ["tests", "examples", "fuzz"]
+            .iter()
+            .any(|skipped| name == *skipped)
+        {
             continue;
         }
         if path.is_dir() {
