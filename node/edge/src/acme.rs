@@ -5,7 +5,7 @@
 //! service for a site with `acme_on_demand` (`demand.rs`), within the limits of `quota.rs`.
 //!
 //! With `proxy.share_acme_keys`, proxies take turns (`turns.rs`), answer each other's challenges (`relay.rs`), and
-//! fetch (`peers.rs`) the certificates that the others offer (`offers.rs`).
+//! fetch (`peers.rs`) the certificates that the others offer (`offers.rs`). `interface.rs` has all that the proxy calls.
 
 mod account;
 mod challenge;
@@ -14,6 +14,7 @@ mod demand;
 mod failure;
 mod files;
 mod https;
+mod interface;
 mod manager;
 mod offers;
 mod order;
@@ -32,16 +33,16 @@ use std::sync::Arc;
 
 use mesh_api::admin_api::Problem;
 use mesh_config::{AcmeSettings, IngressConfig, ProxySpec};
-use mesh_io::changes::Watcher;
 use mesh_io::live::Live;
 use mesh_proto::actor::Actor;
 use mesh_proto::name::NodeName;
+use mesh_proxy::edge::{ClusterView, Environment, Lifecycle, ProxySettings, SiteCertificates as _};
 use parking_lot::Mutex;
 use rustls::sign::CertifiedKey;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-pub(crate) use self::challenge::{ALPN, Challenge, http_token, placeholder};
+pub(crate) use self::challenge::{ALPN, Challenge, http_token};
 use self::demand::OnDemandSites;
 pub(crate) use self::manager::run;
 use self::offers::{CertificateOffers, Claim};
@@ -49,19 +50,14 @@ use self::quota::Quotas;
 use self::relay::ChallengeRound;
 use self::retry::RetryRequests;
 use self::state::{SiteCertificate, WaitFile};
-use crate::context::environment::Environment;
-use crate::context::lifecycle::Lifecycle;
-use crate::context::settings::ProxySettings;
-use crate::directory::AgentDirectory;
-use crate::directory::peer_links::PeerLinks;
 
 /// The parts of the proxy that the task for certificates uses.
+#[derive(Debug)]
 pub(crate) struct AcmeContext {
     pub(crate) env: Arc<Environment>,
     pub(crate) settings: Arc<ProxySettings>,
     pub(crate) lifecycle: Arc<Lifecycle>,
-    pub(crate) directory: Arc<AgentDirectory>,
-    pub(crate) links: Arc<PeerLinks>,
+    pub(crate) cluster: ClusterView,
     pub(crate) acme: Arc<Acme>,
 }
 
@@ -128,17 +124,6 @@ impl WantedCertificates {
     }
 }
 
-/// Whether ACME keeps a site from working.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) enum CertificateState {
-    /// Also for a site without ACME.
-    #[default]
-    Ok,
-    NotRenewed,
-    /// There is none yet, or it has expired.
-    Missing,
-}
-
 impl Acme {
     pub(crate) fn new() -> Self {
         Self {
@@ -161,28 +146,13 @@ impl Acme {
         }
     }
 
-    /// Returns the problems with orders and with their files.
-    pub(crate) fn problems(&self) -> Vec<Problem> {
-        self.problems.now().to_vec()
-    }
-
     /// Whether this proxy orders or renews the certificate of `name`.
-    pub(crate) fn orders(&self, name: &str) -> bool {
+    fn orders(&self, name: &str) -> bool {
         self.wanted.now().names.contains(name) || self.quotas.now().admitted.contains(name)
     }
 
-    /// `now` is in Unix seconds.
-    pub(crate) fn state_of(&self, name: &str, now: i64) -> CertificateState {
-        match self.failed.now().get(name) {
-            _ if !self.orders(name) => CertificateState::Ok,
-            Some((_, Some(not_after))) if now <= *not_after => CertificateState::NotRenewed,
-            None if self.certificate(name).is_some() => CertificateState::Ok,
-            Some(_) | None => CertificateState::Missing,
-        }
-    }
-
     /// Returns the expiry of the certificate that clients receive, in Unix seconds.
-    pub(crate) fn not_after(&self, name: &str) -> Option<i64> {
+    fn not_after(&self, name: &str) -> Option<i64> {
         let certified = self.certificate(name)?;
         let leaf = certs::Inspection::from_der(certified.cert.first()?).ok()?;
         Some(leaf.not_after)
@@ -190,7 +160,7 @@ impl Acme {
 
     /// If the last order has failed or a limit delays the first one, returns the cause, and the time of the next order
     /// in Unix seconds.
-    pub(crate) fn last_failure(&self, name: &str) -> Option<(String, Option<i64>)> {
+    fn last_failure(&self, name: &str) -> Option<(String, Option<i64>)> {
         let quotas = self.quotas.now();
         if quotas.waiting.contains(name) {
             let why = "a limit of new names is reached, which `mesh status` explains";
@@ -199,11 +169,6 @@ impl Acme {
         let failed = self.failed.now();
         let (wait, _) = failed.get(name)?;
         Some((wait.error.clone(), Some(wait.until)))
-    }
-
-    /// Returns a watcher of the certificates, and of the results of orders.
-    pub(crate) fn changes(&self) -> Watcher {
-        self.failed.changes()
     }
 
     /// Sets the names for which certificates are ordered. Each ingress has the principal of its anonymous visitors.
@@ -237,9 +202,5 @@ impl Acme {
     /// Completes when the stored certificates are available, so that no client gets the placeholder after a restart.
     pub(crate) async fn loaded(&self) {
         self.loaded.cancelled().await;
-    }
-
-    pub(crate) fn certificate(&self, name: &str) -> Option<Arc<CertifiedKey>> {
-        self.certificates.now().get(name).cloned()
     }
 }

@@ -7,8 +7,7 @@ use mesh_config::{IngressAuth, TokenTable};
 use mesh_io::http::web;
 use mesh_proto::name::TokenName;
 use mesh_proto::principal::Principal;
-
-use crate::access_log::logins::Secret;
+use mesh_proxy::edge::Secret;
 
 /// The preferred header for the token, because `Authorization` may be meant for the target.
 pub(super) const TOKEN_HEADER: &str = "x-mesh-token";

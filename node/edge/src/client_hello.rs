@@ -4,7 +4,8 @@ use std::io;
 use std::time::Duration;
 
 use mesh_io::net::tls::HANDSHAKE_RECORD;
-use rustls::server::{Acceptor, ClientHello};
+use mesh_proxy::edge::server_name;
+use rustls::server::Acceptor;
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 
 use crate::acme;
@@ -26,11 +27,6 @@ pub(super) enum Opening {
     Tls(Option<String>),
     /// A `ClientHello` that requests the ACME challenge of this server name.
     AcmeChallenge(String),
-}
-
-/// Returns the server name in lower case and without a final dot.
-pub(super) fn server_name<'a>(hello: &'a ClientHello<'_>) -> Option<&'a str> {
-    hello.server_name().map(|name| name.trim_end_matches('.'))
 }
 
 /// Reads until the opening is known. Also returns all bytes that were read.

@@ -7,10 +7,8 @@ use std::num::NonZeroU32;
 use governor::Quota;
 use mesh_config::Site;
 use mesh_io::slots::ApplicationId;
+use mesh_proxy::edge::{Limiter, limiter, source_of};
 use parking_lot::Mutex;
-
-use crate::context::rate::{Limiter, limiter};
-use crate::context::source::source_of;
 
 /// A client is forgotten when at least so many others have come since its last request.
 const GENERATION_CLIENTS_MAX: usize = 32_768;

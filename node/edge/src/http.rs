@@ -77,7 +77,12 @@ use mesh_io::http::http2::malformed;
 use mesh_io::http::server::{HttpServer, preface};
 use mesh_io::net::Socket;
 use mesh_io::tasks::when_woken;
+use mesh_proxy::edge::{
+    ClientTls, ConnectionPermit, Ingress, LoginLog, Place, RequestEnd, ServeConnection,
+    has_client_left, shards,
+};
 
+pub(super) use self::challenge::is_passthrough;
 use self::exchange::UserConnection;
 use self::login_client::LoginClient;
 use self::notice::LastRequest;
@@ -86,17 +91,14 @@ use self::resets::ResetLog;
 use self::sso::TicketCache;
 use self::upgrade::AfterHttp;
 use self::upstream::Upstream;
-use super::tls::{ClientTls, has_client_left};
-use super::visitors::Place;
-use super::{ConnectionPermit, Ingress, IngressError, ServeConnection, shards};
-use crate::access_log::logins::LoginLog;
-use crate::context::metrics::RequestEnd;
+use crate::EdgeState;
 
 const LOG_TARGET: &str = "node::proxy::ingress::http";
 
 /// Serves HTTP on an `http` or `sites` ingress.
 pub(super) struct Server {
     ingress: Arc<Ingress>,
+    edge: Arc<EdgeState>,
     /// The kind of the ingress, as a label of metrics.
     kind: &'static str,
     http: HttpServer,
@@ -111,6 +113,28 @@ pub(super) struct Server {
 }
 
 impl Server {
+    pub(super) fn new(ingress: Arc<Ingress>, edge: Arc<EdgeState>) -> Self {
+        let context = &ingress.context;
+        let config = &ingress.settings().config;
+        let executor = TrackedExecutor::for_threads(context.shards.count(), &context.lifecycle.cut);
+        let is_sites = matches!(config.protocol, IngressProtocol::Sites { .. });
+        let kind = if is_sites { "sites" } else { "http" };
+        Self {
+            kind,
+            refused_logins: LoginLog::new(kind),
+            resets: ResetLog::new(),
+            http: HttpServer::new(executor.clone()),
+            login: LoginClient::new(ingress.clone()),
+            tickets: TicketCache::default(),
+            upstream: Upstream::new(ingress.clone(), executor.clone()),
+            open_requests: OpenRequests::new(context.shards.clone()),
+            half_closed: HalfClosedClients::default(),
+            executor,
+            ingress,
+            edge,
+        }
+    }
+
     /// Serves a connection after its TLS handshake, if it has one.
     pub(super) async fn serve_accepted(
         self: Arc<Self>,
@@ -261,26 +285,6 @@ fn pin_in_place<F: Future>(create: impl FnOnce() -> F) -> Pin<Box<F>> {
 
 impl ServeConnection for Server {
     const ALPN: &[&[u8]] = &[b"h2", b"http/1.1"];
-
-    fn new(ingress: Arc<Ingress>) -> Result<Self, IngressError> {
-        let (context, config) = (&ingress.context, &ingress.settings().config);
-        let executor = TrackedExecutor::for_threads(context.shards.count(), &context.lifecycle.cut);
-        let is_sites = matches!(config.protocol, IngressProtocol::Sites { .. });
-        let kind = if is_sites { "sites" } else { "http" };
-        Ok(Self {
-            kind,
-            refused_logins: LoginLog::new(kind),
-            resets: ResetLog::new(),
-            http: HttpServer::new(executor.clone()),
-            login: LoginClient::new(ingress.clone()),
-            tickets: TicketCache::default(),
-            upstream: Upstream::new(ingress.clone(), executor.clone()),
-            open_requests: OpenRequests::new(context.shards.clone()),
-            half_closed: HalfClosedClients::default(),
-            executor,
-            ingress,
-        })
-    }
 
     async fn serve(self: Arc<Self>, socket: Box<dyn Socket>, permit: ConnectionPermit) {
         let peer = socket.peer_addr();

@@ -12,13 +12,15 @@ use mesh_io::tasks::when_woken;
 use mesh_proto::actor::Actor;
 use mesh_proto::refusal::Reason;
 use mesh_proto::target::split_port;
+use mesh_proxy::edge::{
+    AdmittedClient, ClientTls, ConnectionPermit, CurrentStream, Ingress, Place, ServeConnection,
+    Usage, has_client_left, shards, tcp,
+};
 use tokio::io::AsyncWriteExt as _;
 
-use super::client_hello::{self, Opening};
-use super::revocation::{AdmittedClient, CurrentStream, SiteVisit};
-use super::tls::{ClientTls, has_client_left};
-use super::visitors::{Place, Usage};
-use super::{ConnectionPermit, Ingress, IngressError, ServeConnection, http, shards, tcp};
+use crate::client_hello::{self, Opening};
+use crate::readmission::{SiteVisit, readmit_at_site};
+use crate::{EdgeState, http};
 
 const LOG_TARGET: &str = "node::proxy::ingress::sites";
 
@@ -30,6 +32,7 @@ const USE_HTTPS: &[u8] =
 /// Serves a `sites` ingress.
 pub(super) struct Server {
     ingress: Arc<Ingress>,
+    edge: Arc<EdgeState>,
     http: Arc<http::Server>,
 }
 
@@ -47,6 +50,15 @@ struct PassthroughSite {
 }
 
 impl Server {
+    pub(super) fn new(ingress: Arc<Ingress>, edge: Arc<EdgeState>) -> Self {
+        let http = Arc::new(http::Server::new(ingress.clone(), edge.clone()));
+        Self {
+            ingress,
+            edge,
+            http,
+        }
+    }
+
     async fn serve_at(&self, place: &Arc<Place>, socket: Box<dyn Socket>, local: SocketAddr) {
         if place.arrive().await.is_err() {
             return self.refuse_as_full(&*socket);
@@ -71,7 +83,7 @@ impl Server {
                 }
                 let application = site
                     .backend
-                    .application(Some(&site.label), self.ingress.context.router.cluster());
+                    .application(Some(&site.label), &self.ingress.context.settings.cluster);
                 place.set_usage(Usage::Passthrough(application.target));
                 shards::pin_to_home();
                 Box::pin(self.pass_through(socket, local, &site)).await;
@@ -108,15 +120,13 @@ impl Server {
             }
             Opening::Plain => Ok(Some(SiteConnection::Http(socket, ClientTls::default()))),
             // Such a site orders its own certificate, and no peer may obtain one for it through this proxy.
-            Opening::AcmeChallenge(name) if self.ingress.is_passthrough(&name) => {
+            Opening::AcmeChallenge(name) if http::is_passthrough(&self.ingress, &name) => {
                 self.accept_named(socket, Some(name)).await
             }
-            Opening::AcmeChallenge(name) => {
-                match self.ingress.context.acme.challenge(&name).await {
-                    Some(challenge) => challenge.answer(socket).await.map(|()| None),
-                    None => self.accept_named(socket, Some(name)).await,
-                }
-            }
+            Opening::AcmeChallenge(name) => match self.edge.acme.challenge(&name).await {
+                Some(challenge) => challenge.answer(socket).await.map(|()| None),
+                None => self.accept_named(socket, Some(name)).await,
+            },
             Opening::Tls(name) => self.accept_named(socket, name).await,
         }
     }
@@ -145,8 +155,8 @@ impl Server {
             };
             let admitted = ingress
                 .current(local)
-                .and_then(|ingress| ingress.readmit_at_site(&client, &visit));
-            current.check(&ingress.context.router, admitted)
+                .and_then(|ingress| readmit_at_site(&ingress, &client, &visit));
+            current.check(&ingress.context, admitted)
         };
         socket.set_reset_on_close(true);
         tokio::select! {
@@ -219,7 +229,7 @@ impl Server {
             }
         } else if let Some(tls) = &settings.tls {
             if settings.config.acme.is_some() {
-                self.ingress.context.acme.loaded().await;
+                self.edge.acme.loaded().await;
             }
             let (socket, client) = tls.accept(socket, auth).await?;
             return Ok(Some(SiteConnection::Http(socket, client)));
@@ -231,24 +241,8 @@ impl Server {
     }
 }
 
-impl Ingress {
-    pub(super) fn is_passthrough(&self, name: &str) -> bool {
-        let settings = self.settings();
-        settings.sites.lookup(name).is_some_and(|found| {
-            found
-                .sites()
-                .any(|site| matches!(site.scheme, SiteScheme::Passthrough))
-        })
-    }
-}
-
 impl ServeConnection for Server {
     const ALPN: &[&[u8]] = http::Server::ALPN;
-
-    fn new(ingress: Arc<Ingress>) -> Result<Self, IngressError> {
-        let http = Arc::new(http::Server::new(ingress.clone())?);
-        Ok(Self { ingress, http })
-    }
 
     async fn serve(self: Arc<Self>, socket: Box<dyn Socket>, permit: ConnectionPermit) {
         let local = permit.local();

@@ -6,14 +6,13 @@ use std::sync::Arc;
 use anyhow::{Result, ensure};
 use instant_acme::{ChallengeHandle, ChallengeType};
 use mesh_io::net::Socket;
+use mesh_proxy::edge::HANDSHAKE_TIMEOUT;
 use rcgen::{CertificateParams, CustomExtension, DnType, KeyPair};
 use rustls::ServerConfig;
 use rustls::pki_types::PrivatePkcs8KeyDer;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use tokio::io::AsyncWriteExt as _;
 use tokio_rustls::TlsAcceptor;
-
-use crate::context::web_tls::HANDSHAKE_TIMEOUT;
 
 /// The protocol that an authority offers when it validates a name.
 pub(crate) const ALPN: &[u8] = b"acme-tls/1";
@@ -94,7 +93,7 @@ fn is_token(text: &str) -> bool {
 }
 
 /// Returns a certificate for all names that have none. Nodes need one to open their WebSockets, and do not verify it.
-pub(crate) fn placeholder() -> Result<CertifiedKey> {
+pub(super) fn placeholder() -> Result<CertifiedKey> {
     let mut params = CertificateParams::default();
     params
         .distinguished_name

@@ -9,13 +9,13 @@ use std::time::Duration;
 use mesh_config::{AgentSelector, IngressAuth, IngressConfig, Site};
 use mesh_proto::actor::Actor;
 use mesh_proto::grant::{DialScope, Policy};
-use mesh_proto::name::{AgentName, Cluster, NodeName};
+use mesh_proto::name::{Cluster, NodeName};
 use mesh_proto::site::SiteTable;
 use mesh_proto::target::{HostName, IpProtocol, Target};
 use mesh_proto::wire::members::CertificateWait;
+use mesh_proxy::edge::ClusterView;
 
 use super::{Acme, AcmeContext};
-use crate::directory::agent_connection::AgentConnections;
 
 /// The pause after each search, which visits all agents that the sites can select.
 const SEARCH_SPACING: Duration = Duration::from_millis(500);
@@ -113,19 +113,11 @@ impl OnDemandSites {
         is_published.then_some(name)
     }
 
-    fn announced(
-        &self,
-        connections: &AgentConnections,
-        policy: &Policy,
-        own: &Cluster,
-    ) -> BTreeSet<String> {
+    fn announced(&self, cluster: &ClusterView, policy: &Policy, own: &Cluster) -> BTreeSet<String> {
         let names = self.sites().flat_map(|site| {
-            let agents = selectable_agents(site, connections, own);
+            let agents = selectable_agents(site, cluster, own);
             agents.into_iter().flat_map(move |agent| {
-                // Dials go to the first one.
-                let connections = connections.reachable(&AgentName::from(&agent));
-                let services = connections.first().map(|it| it.services());
-                let services = services.into_iter().flatten();
+                let services = cluster.services_of(&agent).into_iter();
                 services.filter_map(move |service| {
                     self.name_of(site, &agent, &Target::Service(service.name), policy)
                 })
@@ -135,14 +127,14 @@ impl OnDemandSites {
     }
 }
 
-fn selectable_agents(site: &Site, connections: &AgentConnections, own: &Cluster) -> Vec<NodeName> {
+fn selectable_agents(site: &Site, cluster: &ClusterView, own: &Cluster) -> Vec<NodeName> {
     let Some(choice) = site.choice() else {
-        return connections.names();
+        return cluster.agents();
     };
     let selected = choice.selectors().flat_map(|selector| match selector {
         AgentSelector::One(agent) => Vec::from_iter(agent.local_name(own)),
         AgentSelector::Pattern(pattern) => {
-            let mut names = connections.names();
+            let mut names = cluster.agents();
             names.retain(|name| pattern.covers(DialScope::Agent(name), own));
             names
         }
@@ -164,12 +156,12 @@ pub(super) async fn follow(context: &AcmeContext) {
     let (acme, settings) = (&context.acme, &context.settings);
     let (mut sites, mut reloads) = (acme.wanted.changes(), settings.changes());
     loop {
-        let mut agents = context.directory.changes.watch();
+        let mut agents = context.cluster.agent_changes();
         let wanted = acme.wanted.now();
-        let (connections, policy) = (&context.directory.connections, settings.policy());
+        let policy = settings.policy();
         let names = wanted
             .on_demand
-            .announced(connections, &policy, &settings.cluster);
+            .announced(&context.cluster, &policy, &settings.cluster);
         if *acme.announced.now() != names {
             acme.announced.replace(names);
         }
@@ -190,7 +182,7 @@ pub(super) async fn follow(context: &AcmeContext) {
 impl Acme {
     /// Returns how many names of a site with `acme_on_demand` have a certificate, and one with a
     /// [failure](Self::last_failure). Returns `None` for other sites.
-    pub(crate) fn names_of(&self, wildcard: &str) -> Option<(usize, Option<String>)> {
+    pub(super) fn names_of(&self, wildcard: &str) -> Option<(usize, Option<String>)> {
         let (wanted, suffix) = (self.wanted.now(), wildcard.strip_prefix('*')?);
         let mut sites = wanted.on_demand.sites.lookup(wildcard)?.sites();
         sites.find(|site| wanted.on_demand.orders(site))?;
@@ -205,7 +197,7 @@ impl Acme {
     }
 
     /// Returns why `name`, which gets its certificate on demand, has none yet. `site` publishes the share of `agent` there.
-    pub(crate) fn wait_of_share(
+    pub(super) fn wait_of_share(
         &self,
         name: &str,
         site: &Site,

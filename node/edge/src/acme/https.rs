@@ -16,7 +16,7 @@ use serde::de::DeserializeOwned;
 
 use super::AcmeContext;
 use super::failure::{AcmeFailure, AcmeFailureKind, parse_retry_after};
-use crate::context::web_tls;
+use crate::client_configs::client_config;
 
 /// The time from the start of a request to the end of its response.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
@@ -47,7 +47,7 @@ impl HttpClient for DirectoryClient {
 
 impl DirectoryClient {
     pub(super) fn new(context: &AcmeContext, settings: &AcmeSettings) -> Result<Self, AcmeFailure> {
-        let tls = web_tls::client_config(settings.directory_ca.as_deref(), &context.env.clock);
+        let tls = client_config(settings.directory_ca.as_deref(), &context.env.clock);
         Ok(Self {
             web: WebClient {
                 network: context.env.network.clone(),

@@ -14,6 +14,7 @@ use std::time::Duration;
 use certs::format_utc;
 use mesh_config::AcmeSettings;
 use mesh_proto::wire::acme::AcmeSubject;
+use mesh_proxy::edge::Phase;
 use rand::rngs::StdRng;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -29,7 +30,6 @@ use super::renewal::RenewalEndpoint;
 use super::schedule::{self, AcmeTask, AuthorityPauses, Demand, NameState};
 use super::state::{AccountFile, SiteCertificate};
 use super::{AcmeContext, WantedCertificates, demand, peers};
-use crate::context::lifecycle::Phase;
 
 pub(super) const LOG_TARGET: &str = "node::proxy::ingress::acme::manager";
 

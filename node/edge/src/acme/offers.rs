@@ -155,7 +155,7 @@ impl Drop for ClaimGuard {
 
 impl Acme {
     /// Answers a proxy of this cluster. Returns `None` without `proxy.share_acme_keys`. `now` is in Unix seconds.
-    pub(crate) async fn report(
+    pub(super) async fn report(
         &self,
         peer: &NodeName,
         query: &AcmeQuery,

@@ -4,18 +4,16 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use mesh_link::quic::frames::FrameReader;
 use mesh_proto::name::NodeName;
-use mesh_proto::wire::Answer;
 use mesh_proto::wire::acme::{
     AcmeQuery, AcmeReport, AcmeSubject, CertificatePem, CertificateVersion, NameReport,
-    PeerOpening, REPORT_NAMES_MAX,
+    REPORT_NAMES_MAX,
 };
+use mesh_proxy::edge::PeerLink;
 
 use super::offers::{ORDERS_NEW_NAME, RETRIES_EARLY};
 use super::quota::ON_DEMAND_NAMES_MAX;
 use super::{AcmeContext, WantedCertificates, turns};
-use crate::directory::peer_links::PeerLink;
 
 const LOG_TARGET: &str = "node::proxy::ingress::acme::peers";
 
@@ -33,7 +31,7 @@ pub(super) async fn query_all(
     directory: &str,
     subject: AcmeSubject,
 ) -> Vec<(NodeName, AcmeReport)> {
-    let links = context.links.all();
+    let links = context.cluster.peers();
     let mut queries = Vec::new();
     for link in &links {
         queries.push(query(context, link, directory, subject.clone()));
@@ -58,7 +56,7 @@ pub(super) fn names(reports: Vec<(NodeName, AcmeReport)>) -> Vec<(NodeName, Name
 pub(super) async fn sync(context: &AcmeContext) {
     let acme = &context.acme;
     acme.loaded().await;
-    let (mut reloads, mut links) = (acme.wanted.changes(), context.links.changes());
+    let (mut reloads, mut links) = (acme.wanted.changes(), context.cluster.peer_changes());
     let mut offers = acme.offers.changes();
     loop {
         let wanted = acme.wanted.now();
@@ -74,7 +72,7 @@ pub(super) async fn sync(context: &AcmeContext) {
                 query_all(context, directory, AcmeSubject::Announcement).await;
             }
             let mut cursors = BTreeMap::new();
-            for link in context.links.all() {
+            for link in context.cluster.peers() {
                 let after = cursor(&wanted, &link);
                 let last = fetch_page(context, &link, directory, after).await;
                 cursors.insert((link.name.clone(), link.epoch), last);
@@ -101,7 +99,7 @@ fn cursor(wanted: &WantedCertificates, link: &PeerLink) -> u64 {
 
 /// Whether a peer has certificates that [`sync`] has not handled yet, by its report for [`ORDERS_NEW_NAME`].
 pub(super) fn is_behind(context: &AcmeContext, reports: &[(NodeName, NameReport)]) -> bool {
-    let (wanted, links) = (context.acme.wanted.now(), context.links.all());
+    let (wanted, links) = (context.acme.wanted.now(), context.cluster.peers());
     reports.iter().any(|(peer, report)| {
         let link = links.iter().find(|link| link.name == *peer);
         link.is_some_and(|link| cursor(&wanted, link) < report.sequence)
@@ -197,31 +195,16 @@ async fn query(
     directory: &str,
     subject: AcmeSubject,
 ) -> Option<AcmeReport> {
-    if link.connection.is_silent() {
-        return None;
-    }
     let mut ext = vec![(RETRIES_EARLY, Vec::new())];
     if context.acme.has_claimed_new_name() {
         ext.push((ORDERS_NEW_NAME, Vec::new()));
     }
-    let opening = PeerOpening::Acme(AcmeQuery {
+    let query = AcmeQuery {
         directory: directory.to_owned(),
         subject,
         ext,
-    });
-    let bytes = context.env.hooks.encode(&opening).ok()?;
-    let _in_use = link.connection.streams.token();
-    let exchange = async {
-        let (mut send, mut recv) = link.connection.open_bi().await.ok()?;
-        send.write_all(&bytes).await.ok()?;
-        let _ = send.finish();
-        let mut reader = FrameReader::default();
-        let answer = reader.next::<Answer>(&mut recv).await.ok()?;
-        match answer {
-            Answer::Opened(_) => reader.next::<AcmeReport>(&mut recv).await.ok(),
-            Answer::Refused(_) => None,
-        }
     };
+    let exchange = context.cluster.query_peer(link, query);
     tokio::time::timeout(QUERY_TIMEOUT, Box::pin(exchange))
         .await
         .ok()?

@@ -6,10 +6,11 @@ use std::time::Duration;
 use certs::format_utc;
 use mesh_api::admin_api::{AcmeOrder, AcmeOrderState};
 use mesh_io::changes::Changes;
+use mesh_proxy::edge::{CertificateState, SiteCertificates as _};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::{Acme, CertificateState};
+use super::Acme;
 
 /// How long a request waits for the results. The command line waits 30 s for a response.
 const RESULT_TIMEOUT: Duration = Duration::from_secs(20);
@@ -36,7 +37,7 @@ impl Acme {
     ///
     /// # Errors
     /// Returns a site that gets no certificate through ACME, and then requests nothing.
-    pub(crate) fn request_retry(
+    pub(super) fn request_retry(
         &self,
         sites: &[String],
         now: i64,
@@ -62,7 +63,7 @@ impl Acme {
     }
 
     /// Waits for the requested attempts, for at most [`RESULT_TIMEOUT`].
-    pub(crate) async fn retry_results(&self, names: BTreeSet<String>) -> Vec<AcmeOrder> {
+    pub(super) async fn retry_results(&self, names: BTreeSet<String>) -> Vec<AcmeOrder> {
         let mut ended = self.retries.ended.watch();
         let is_finished = || self.retries.names.lock().is_disjoint(&names);
         let finished = async {

@@ -22,20 +22,16 @@ use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
 use mesh_proto::target::{IpProtocol, Target};
 use mesh_proto::wire::TraceContext;
+use mesh_proxy::edge::{
+    FullName, Ingress, LoadGuard, OpenLine, OpenLines, Outcome, ProxyMetrics, RefusedLogin,
+    RequestEnd, RequestTimes, Secret, client_name,
+};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::exchange::UserConnection;
 use super::revocation::RequestAdmission;
 use super::timing::RequestTimer;
-use crate::access_log::logins::{RefusedLogin, Secret};
-use crate::access_log::{FullName, OpenLine, OpenLines};
-use crate::context::metrics::outcomes::Outcome;
-use crate::context::metrics::request_times::RequestTimes;
-use crate::context::metrics::{ProxyMetrics, RequestEnd};
-use crate::ingress::Ingress;
-use crate::router::LoadGuard;
-use crate::router::stream::open::client_name;
 
 /// An abandoned request is a failure of its site if its client has waited so long for the target. This is below the
 /// usual timeouts of API clients, and above the time in which a page cancels a request that it no longer needs.

@@ -5,8 +5,9 @@ use std::sync::Arc;
 
 use http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use http::{HeaderValue, Method, Request, Response};
-use mesh_config::IngressProtocol;
+use mesh_config::{IngressProtocol, SiteScheme};
 use mesh_io::http::body::ReceivedBody;
+use mesh_proxy::edge::Ingress;
 
 use super::access::AccessLogEntry;
 use super::body::ResponseBody;
@@ -31,7 +32,7 @@ impl Server {
         let may_answer = request.method() == Method::GET
             && matches!(settings.config.protocol, IngressProtocol::Sites { .. })
             // Such a site orders its own certificate, and no peer may obtain one for it through this proxy.
-            && !self.ingress.is_passthrough(&name);
+            && !is_passthrough(&self.ingress, &name);
         may_answer.then_some(ChallengeRequest { name, token })
     }
 
@@ -41,7 +42,7 @@ impl Server {
         request: ChallengeRequest,
         access: &Arc<AccessLogEntry>,
     ) -> Option<Response<ResponseBody>> {
-        let acme = &self.ingress.context.acme;
+        let acme = &self.edge.acme;
         let answer = acme.http_answer(&request.name, &request.token).await?;
         let mut response = Response::new(ResponseBody::text(Some(answer.into()), access.clone()));
         access.answered(response.status().as_u16(), None);
@@ -50,4 +51,14 @@ impl Server {
         headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
         Some(response)
     }
+}
+
+/// Whether a site with this name passes TLS through. The edge answers no challenge of either kind for such a name.
+pub(crate) fn is_passthrough(ingress: &Ingress, name: &str) -> bool {
+    let settings = ingress.settings();
+    settings.sites.lookup(name).is_some_and(|found| {
+        found
+            .sites()
+            .any(|site| matches!(site.scheme, SiteScheme::Passthrough))
+    })
 }

@@ -17,6 +17,7 @@ use mesh_io::http::hop_by_hop;
 use mesh_link::drain::Work;
 use mesh_proto::refusal::Reason;
 use mesh_proto::target::Target;
+use mesh_proxy::edge::{ClientTls, ConnectionSlots, Place, Usage, is_from_node};
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 use tokio_util::sync::CancellationToken;
@@ -31,10 +32,6 @@ use super::route::Route;
 use super::upgrade::{AfterHttp, Upgrade};
 use super::upstream::ReservedConnections;
 use super::{Server, caching, path, pin_in_place, preflight, sso};
-use crate::ingress::capacity::ConnectionSlots;
-use crate::ingress::tls::ClientTls;
-use crate::ingress::visitors::{Place, Usage};
-use crate::listen::websocket;
 
 /// W3C Trace Context. The header of a user is forwarded unchanged. If there is none, the proxy does
 /// not add one, because the target would take it for a trace that must not be recorded.
@@ -114,7 +111,7 @@ impl Server {
         connection: &UserConnection,
         request: &mut Request<ReceivedBody>,
     ) -> Option<Response<String>> {
-        if !websocket::is_from_node(request) || !self.ingress.accepts_nodes() {
+        if !is_from_node(request) || !self.ingress.accepts_nodes() {
             return None;
         }
         let (response, accepted) = self
@@ -142,7 +139,7 @@ impl Server {
             .and_then(|value| value.to_str().ok())
             .and_then(|value| value.parse().ok());
         let context = &self.ingress.context;
-        let trace = context.router.traces.continue_trace(user_trace);
+        let trace = context.dialer.continue_trace(user_trace);
         let access = Arc::new(AccessLogEntry::begin(
             self.ingress.clone(),
             self.kind,

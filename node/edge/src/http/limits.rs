@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use mesh_io::slots::SlotLimit;
 use mesh_proto::refusal::Reason;
+use mesh_proxy::edge::IngressFull;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::Server;
@@ -11,7 +12,6 @@ use super::access::AccessLogEntry;
 use super::exchange::UserConnection;
 use super::respond::ErrorResponse;
 use super::route::Route;
-use crate::ingress::capacity::IngressFull;
 
 /// The most requests that wait because of a site's `requests_max`. One page can send 100 at once.
 const QUEUE_REQUESTS_MAX: usize = 256;
@@ -69,7 +69,7 @@ impl Server {
             waiting_max: QUEUE_REQUESTS_MAX,
             wait,
         };
-        let requests = &self.ingress.context.router.site_requests;
+        let requests = &self.edge.site_requests;
         let Some(slot) = requests.take(route.application, limit).await else {
             let why = format!(
                 "the site has reached its requests_max of {slots_max}, \

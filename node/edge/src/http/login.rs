@@ -6,17 +6,16 @@ use http::header::{ACCEPT, AUTHORIZATION, COOKIE};
 use http::{HeaderMap, HeaderName, HeaderValue, Request, StatusCode};
 use mesh_config::{HeaderEdits, LoginService};
 use mesh_io::http::body::ReceivedBody;
-use mesh_io::http::web;
-use mesh_io::http::{hop_by_hop, request_target};
+use mesh_io::http::{hop_by_hop, request_target, web};
 use mesh_proto::refusal::Reason;
+use mesh_proxy::edge::Secret;
 
 use super::forwarded::Client;
 use super::respond::ErrorResponse;
 use super::route::requested;
 use super::site_path::PathReadings;
 use super::sso;
-use crate::access_log::logins::Secret;
-use crate::ingress::auth;
+use crate::auth;
 
 /// A query that a login service must answer with 2xx before a request is forwarded.
 #[derive(Debug)]

@@ -13,10 +13,10 @@ use http_body_util::Empty;
 use hyper_util::client::legacy::Client;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use mesh_io::http::executor::TrackedExecutor;
-use mesh_io::http::fetch;
-use mesh_io::http::hop_by_hop;
+use mesh_io::http::{fetch, hop_by_hop};
 use mesh_io::net::{BoxFuture, Socket, connector};
 use mesh_io::throttle::Throttle;
+use mesh_proxy::edge::Ingress;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
@@ -24,7 +24,6 @@ use tokio_util::sync::CancellationToken;
 use super::login::LoginQuery;
 use super::respond::ErrorResponse;
 use super::target_tls;
-use crate::ingress::Ingress;
 
 const LOG_TARGET: &str = "node::proxy::ingress::http::login_client";
 

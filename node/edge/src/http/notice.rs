@@ -4,9 +4,9 @@
 use http::header::CONNECTION;
 use http::{HeaderValue, Request, Response, StatusCode, Version};
 use mesh_io::http::hop_by_hop;
+use mesh_proxy::edge::Lifecycle;
 
 use super::exchange::UserConnection;
-use crate::context::lifecycle::Lifecycle;
 
 /// Counts a connection for the drain when the next notice begins. For HTTP/2, it then completes, and the client must get
 /// GOAWAY. A current notice does not count: a client that receives GOAWAY before its first request would connect again

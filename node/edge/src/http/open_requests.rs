@@ -3,13 +3,12 @@
 use std::convert::Infallible;
 use std::sync::{Arc, Weak};
 
+use mesh_proxy::edge::shards::{PerShard, Shards};
+use mesh_proxy::edge::{Ingress, TRAFFIC_INTERVAL};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::access::AccessLogEntry;
-use crate::context::metrics::traffic;
-use crate::ingress::Ingress;
-use crate::ingress::shards::{PerShard, Shards};
 
 /// The open requests of an ingress, among at most as many that have ended.
 pub(super) struct OpenRequests {
@@ -61,7 +60,7 @@ impl OpenRequests {
         loop {
             self.filled.notified().await;
             while self.lists.iter().any(|list| !list.lock().is_empty()) {
-                tokio::time::sleep(traffic::INTERVAL).await;
+                tokio::time::sleep(TRAFFIC_INTERVAL).await;
                 self.for_each(|request| {
                     request.log_open();
                     request.check_for_hang();

@@ -223,7 +223,7 @@ mod tests {
     use mesh_proto::wire::TraceContext;
 
     use super::*;
-    use crate::ingress::auth::AuthError;
+    use crate::auth::AuthError;
 
     #[test]
     fn html_is_preferred_by_weight() {

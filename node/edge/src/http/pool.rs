@@ -15,10 +15,10 @@ use mesh_io::http::web::is_loopback_name;
 use mesh_proto::actor::Actor;
 use mesh_proto::name::AgentRef;
 use mesh_proto::target::Target;
+use mesh_proxy::edge::StreamWaits;
 use tokio::time::Instant;
 
 use super::path::Scheme;
-use crate::router::StreamWaits;
 
 /// The number of idle connections that a key can always keep.
 const PER_KEY_MIN: usize = 32;

@@ -5,10 +5,9 @@ use std::time::Duration;
 
 use mesh_io::http::http2::malformed::Malformed;
 use mesh_io::throttle::Throttle;
+use mesh_proxy::edge::Ingress;
 use parking_lot::Mutex;
 use tokio::time::Instant;
-
-use crate::ingress::Ingress;
 
 const LOG_TARGET: &str = "node::proxy::ingress::http";
 

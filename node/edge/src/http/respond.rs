@@ -14,13 +14,12 @@ use mesh_io::http::{refusal, web};
 use mesh_proto::diagnosis::Diagnosis;
 use mesh_proto::refusal::Reason;
 use mesh_proto::wire::TraceId;
+use mesh_proxy::edge::{FailedDial, Secret};
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 
 use super::page::LoginPage;
 use super::path::FORM;
-use crate::access_log::logins::Secret;
-use crate::ingress::auth::AuthError;
-use crate::router::FailedDial;
+use crate::auth::AuthError;
 
 /// The ASCII characters that are percent-encoded in `grpc-message`.
 const GRPC_ESCAPED: &AsciiSet = &CONTROLS.add(b'%');

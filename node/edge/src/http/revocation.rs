@@ -10,13 +10,11 @@ use mesh_config::secret::Digest;
 use mesh_link::revocation;
 use mesh_proto::actor::Actor;
 use mesh_proto::principal::Principal;
+use mesh_proxy::edge::{AdmittedClient, ClientTls, DialRequest, Ingress, StreamRoute};
 
 use super::access::AccessLogEntry;
 use super::sso::Visitor;
-use crate::ingress::Ingress;
-use crate::ingress::revocation::{AdmittedClient, SITE_REMOVED, SiteVisit};
-use crate::ingress::tls::ClientTls;
-use crate::router::{DialRequest, StreamRoute};
+use crate::readmission::{SITE_REMOVED, SiteVisit, readmit_at_site};
 
 /// How long a request may outlast its login, in seconds, so that a form from the last moment gets its answer.
 const EXPIRY_GRACE_SECS: i64 = 2;
@@ -138,7 +136,7 @@ impl AccessLogEntry {
                 path: &self.path,
                 destination: destination.as_ref().map(|(agent, target)| (agent, target)),
             };
-            let mut readmitted = ingress.readmit_at_site(&client, &visit)?;
+            let mut readmitted = readmit_at_site(&ingress, &client, &visit)?;
             if let Some(token) = admission.token.filter(|_| admission.reaches_below) {
                 readmitted.actor = token_at_host(&ingress, host, &token)?;
             }
@@ -150,13 +148,16 @@ impl AccessLogEntry {
         let Some((agent, target)) = destination else {
             return Ok(());
         };
-        let (router, actor) = (&ingress.context.router, readmitted.actor.clone());
+        let actor = readmitted.actor.clone();
         let aliases = admission
             .site
             .as_ref()
             .map_or(AliasRule::Allow, |(_, aliases)| *aliases);
         let dial = DialRequest::of_actor(agent, target, aliases, actor, Duration::ZERO, self.trace);
-        router.check_readmitted(dial, admission.direct_peer, readmitted)
+        ingress
+            .context
+            .dialer
+            .check_readmitted(dial, admission.direct_peer, readmitted)
     }
 }
 

@@ -19,6 +19,7 @@ use mesh_io::http::{hop_by_hop, request_target};
 use mesh_io::slots::Application;
 use mesh_proto::actor::Actor;
 use mesh_proto::refusal::Reason;
+use mesh_proxy::edge::{Ingress, IngressSettings};
 
 use super::Server;
 use super::access::AccessLogEntry;
@@ -32,7 +33,7 @@ use super::revocation::RequestAdmission;
 use super::site_path::UrlMapping;
 use super::sso::{LoginStep, Visitor};
 use super::{headers, preflight, webdav};
-use crate::ingress::{Ingress, IngressSettings, auth};
+use crate::auth;
 
 /// The cause of a loop of redirects, for the access log.
 const REDIRECTED_AGAIN: &str = "the visitor has already used https, but no HTTPS ingress accepts this proxy in front: \
@@ -288,7 +289,7 @@ impl Lookup<'_> {
             site: None,
             host: headers::host_of(&backend.target, path.scheme),
             replaces_host: true,
-            application: backend.application(None, server.ingress.context.router.cluster()),
+            application: backend.application(None, &server.ingress.context.settings.cluster),
             backend,
             requests_max: None,
             response_timeout: None,

@@ -6,13 +6,16 @@ use std::io;
 use std::sync::Arc;
 
 use mesh_config::{IngressProtocol, KeyPin, TargetTlsName};
+use mesh_proto::refusal::Reason;
 use mesh_proto::target::Target;
+use mesh_proxy::edge::{EdgeDialer, FailedDial, Ingress, TlsFailure, TlsProbe, TlsProbed};
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
+use tokio::time::timeout_at;
 use tokio_rustls::TlsConnector;
 
 pub(crate) use self::failure::{HandshakeFailure, timed_out};
-use crate::ingress::Ingress;
+use crate::client_configs::TargetConfigs;
 
 /// Returns a connector for the current `upstream_ca` of an ingress. One that redirects uses TLS only for the requests
 /// of its HTTPS ingress.
@@ -26,6 +29,39 @@ pub(super) fn connector(ingress: &Ingress) -> io::Result<TlsConnector> {
     config
         .map(TlsConnector::from)
         .ok_or_else(|| io::Error::other("this kind of ingress has no TLS to targets"))
+}
+
+/// Dials the target once for each of its names, until a handshake succeeds.
+pub(crate) async fn probe(
+    dialer: &EdgeDialer,
+    mut configs: TargetConfigs<'_>,
+    probe: TlsProbe<'_>,
+) -> Result<TlsProbed, FailedDial> {
+    let request = probe.request;
+    let names = server_names(&request.target, probe.name)
+        .map_err(|why| request.error(Reason::BadTarget, why))?;
+    let config = configs
+        .get(probe.upstream_ca)
+        .map_err(|why| request.error(Reason::Internal, why))?;
+    let connector = with_pins(TlsConnector::from(config), probe.pins);
+    let mut errors = Vec::new();
+    for name in names {
+        let handshake = Box::pin(async {
+            let tunnel = dialer.dial(request).await?;
+            Ok::<_, FailedDial>(connector.connect(name.clone(), tunnel).await)
+        });
+        let ended = timeout_at(probe.until, handshake).await;
+        match ended.map_err(|_| timed_out(request))?? {
+            Ok(stream) => return Ok(TlsProbed::Verified(Box::new(stream))),
+            Err(error) => errors.push((name, error)),
+        }
+    }
+    let failure = HandshakeFailure::new(&errors, probe.name, probe.pins.is_some());
+    Ok(TlsProbed::Failed(TlsFailure {
+        diagnosis: failure.diagnosis(),
+        is_about_certificate: failure.is_about_certificate(),
+        presented: failure.presented,
+    }))
 }
 
 /// Replaces the checks of certificates by `pins`, if a site has them.

@@ -18,16 +18,19 @@ use std::time::Duration;
 use certs::{Authority, Credentials, Kind, Request, Validity};
 use mesh_agent::{Agent, AgentParts};
 use mesh_config::{AgentConfig, IngressConfig, IngressKind, ProxyConfig};
+use mesh_io::clock::WallClock;
+use mesh_io::net::SystemNetwork;
 use mesh_link::hooks::{DialInfo, Hooks};
 use mesh_proto::allow::AllowList;
 use mesh_proto::grant::{Grant, Permission};
 use mesh_proto::principal::Principal;
+use mesh_proxy::{Proxy, ProxyAssembly};
+use mesh_quic::random::Random;
+use prometheus::Registry;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio::runtime::Handle;
 use tokio::task::JoinSet;
-
-use crate::Proxy;
-use crate::start::ProxyParts;
 
 /// The timeout of each test step.
 const STEP_TIMEOUT: Duration = Duration::from_secs(20);
@@ -93,9 +96,15 @@ impl Mesh {
         };
         let proxy = Proxy::from_settings(
             config.into(),
-            ProxyParts {
+            ProxyAssembly {
+                network: Arc::new(SystemNetwork),
+                registry: Registry::new(),
+                random: Random::system(),
+                clock: WallClock::system(),
                 hooks,
-                ..ProxyParts::new()
+                store: None,
+                shards: vec![Handle::current()],
+                edge: crate::create,
             },
         )
         .await

@@ -5,11 +5,8 @@
 
 use std::time::Duration;
 
+use mesh_proxy::edge::{RequestTimes, Stream, StreamRoute};
 use tokio::time::Instant;
-
-use crate::context::metrics::request_times::RequestTimes;
-use crate::router::StreamRoute;
-use crate::router::stream::Stream;
 
 #[derive(Debug, Default)]
 pub(super) struct RequestTimer {

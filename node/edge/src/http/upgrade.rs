@@ -9,11 +9,10 @@ use mesh_io::forward;
 use mesh_io::http::connection::ConnectionState;
 use mesh_io::http::upgrade::{target_stream, user_socket};
 use mesh_link::quic::StreamError;
+use mesh_proxy::edge::{AcceptedRequest, Stream, WebSocketServer};
 
 use super::access::AccessLogEntry;
 use super::upstream::Transport;
-use crate::listen::websocket::{AcceptedRequest, WebSocketServer};
-use crate::router::stream::Stream;
 
 const LOG_TARGET: &str = "node::proxy::ingress::http::upgrade";
 

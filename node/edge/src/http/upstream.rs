@@ -27,6 +27,11 @@ use mesh_io::http::executor::TrackedExecutor;
 use mesh_io::http::hop_by_hop::is_repeatable;
 use mesh_proto::name::AgentRef;
 use mesh_proto::refusal::Reason;
+use mesh_proxy::edge::shards::{PerShard, Shards};
+use mesh_proxy::edge::{
+    DialEntry, DialRequest, DialVersion, EdgeDialer, FailedDial, Ingress, Stream, StreamRoute,
+    StreamWaits, shards,
+};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -42,13 +47,6 @@ use super::body::{RequestBody, UserBody};
 use super::limits::response_timeout;
 use super::pool::{KeptCounts, Pool, PoolKey, PoolLimits, SURPLUS_IDLE_MAX};
 use super::route::Route;
-use crate::ingress::Ingress;
-use crate::ingress::shards;
-use crate::ingress::shards::{PerShard, Shards};
-use crate::router::stream::Stream;
-use crate::router::{
-    DialEntry, DialRequest, DialVersion, FailedDial, Router, SearchScope, StreamRoute, StreamWaits,
-};
 
 const LOG_TARGET: &str = "node::proxy::ingress::http::upstream";
 
@@ -107,7 +105,7 @@ enum DeliveryError {
 #[derive(Debug)]
 pub(super) struct Upstream {
     ingress: Arc<Ingress>,
-    router: Arc<Router>,
+    dialer: EdgeDialer,
     executor: TrackedExecutor,
     idle: Arc<IdleConnections>,
     /// HTTP/2 connections, which stay in their pool while they are in use.
@@ -135,13 +133,13 @@ impl IdleConnections {
     fn take(
         &self,
         delivery: &Delivery<'_>,
-        router: &Router,
+        dialer: &EdgeDialer,
         is_repeatable: bool,
     ) -> Option<Connection> {
         let (key, dial) = (&delivery.key, delivery.dial);
         let (mut own, now) = (self.lock(), Instant::now());
         let claim = |connection: &Connection| {
-            (is_repeatable || connection.idle.is_safe(now)) && connection.move_to_site(router, dial)
+            (is_repeatable || connection.idle.is_safe(now)) && connection.move_to_site(dialer, dial)
         };
         let age_max = key.age_max(is_repeatable);
         let connection = own.take(key, age_max, claim, now).or_else(|| {
@@ -164,17 +162,18 @@ impl IdleConnections {
 
 impl Upstream {
     pub(super) fn new(ingress: Arc<Ingress>, executor: TrackedExecutor) -> Self {
-        let (router, shards) = (&ingress.context.router, &ingress.context.shards);
+        let dialer = &ingress.context.dialer;
+        let shards = &ingress.context.shards;
         Self {
             idle: Arc::new(IdleConnections {
                 shards: shards.clone(),
-                pools: pools(shards, router.stream_waits.clone()),
+                pools: pools(shards, dialer.stream_waits().clone()),
                 filled: Notify::new(),
             }),
             // These connections are in use, so closing them would free no stream.
             http2: pools(shards, Arc::default()),
             notes: TargetNotes::default(),
-            router: router.clone(),
+            dialer: dialer.clone(),
             ingress,
             executor,
         }
@@ -191,7 +190,7 @@ impl Upstream {
     ) -> Result<Response<ReceivedBody>, SendError> {
         let backend = &route.backend;
         let bound = reserved
-            .and_then(|reserved| reserved.agent_for(route, &self.router))
+            .and_then(|reserved| reserved.agent_for(route, &self.dialer))
             .map(AgentSelector::One);
         let agents = bound.as_ref().map_or(backend.choice(), AgentChoice::from);
         let entry = DialEntry::Ingress {
@@ -201,7 +200,7 @@ impl Upstream {
             is_published: route.site.is_some(),
         };
         let mut attempts = self
-            .router
+            .dialer
             .attempts(backend, &route.actor)
             .with_agents(agents)
             .with_application(route.application)
@@ -220,7 +219,7 @@ impl Upstream {
         let mut unanswered: Option<Box<SendError>> = None;
         loop {
             // The error of a later dial would hide that a target has received the request.
-            let mut attempt = attempts.next().map_err(|error| {
+            let mut attempt = attempts.next_attempt().map_err(|error| {
                 let first = unanswered.take();
                 first.map_or(SendError::Dial(error), |first| *first)
             })?;
@@ -314,8 +313,8 @@ impl Upstream {
         if repeated.as_ref().is_some_and(|it| it.method().is_safe()) {
             let long_from = Instant::now() + SHORT_REQUEST_MAX;
             let superseded = || {
-                self.router
-                    .superseded(route, delivery.dial, SearchScope::Mesh, delivery.others)
+                self.dialer
+                    .superseded(route, delivery.dial, delivery.others)
             };
             let mut has_waited = false;
             let error = loop {
@@ -339,10 +338,7 @@ impl Upstream {
 
     /// Replaces the agent by its canonical name, so that all its names share connections.
     fn canonical(&self, key: PoolKey) -> PoolKey {
-        let agent = match self.router.resolve(&key.agent) {
-            Some(destination) => destination.canonical(key.agent),
-            None => key.agent,
-        };
+        let agent = self.dialer.canonical(key.agent);
         PoolKey { agent, ..key }
     }
 
@@ -350,7 +346,7 @@ impl Upstream {
     fn evict_outdated(&self) {
         let mut evicted: BTreeMap<AgentRef, usize> = BTreeMap::new();
         let mut is_outdated = |(agent, version): (&AgentRef, DialVersion)| {
-            let is_outdated = self.router.dial_version(agent) != version;
+            let is_outdated = self.dialer.dial_version(agent) != version;
             if is_outdated {
                 *evicted.entry(agent.clone()).or_default() += 1;
             }
@@ -385,9 +381,9 @@ impl Upstream {
         loop {
             self.idle.filled.notified().await;
             // Only ingresses with idle connections watch the agents, because each change wakes them all.
-            let mut agents = self.router.agent_changes();
+            let mut agents = self.dialer.agent_changes();
             let mut evicts_from = Instant::now();
-            let mut waits = self.router.stream_waits.watch();
+            let mut waits = self.dialer.stream_waits().watch();
             let lifecycle = &self.ingress.context.lifecycle;
             let mut drain_rounds = lifecycle.drain_rounds.watch();
             let mut next = Instant::now() + SWEEP_INTERVAL;
@@ -426,9 +422,9 @@ impl Upstream {
 
     fn close_useless(&self) {
         let now = Instant::now();
-        let is_useless = |connection: &mut Connection| !connection.is_usable(&self.router);
+        let is_useless = |connection: &mut Connection| !connection.is_usable(&self.dialer);
         remove(&self.idle.pools, |pool| pool.sweep(now, is_useless));
-        let is_useless = |handle: &mut Http2Handle| !handle.is_usable(&self.router);
+        let is_useless = |handle: &mut Http2Handle| !handle.is_usable(&self.dialer);
         remove(&self.http2, |pool| pool.sweep(now, is_useless));
         if let Some(since) = now.checked_sub(SURPLUS_IDLE_MAX) {
             self.trim(since);

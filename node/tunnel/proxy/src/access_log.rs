@@ -21,7 +21,7 @@ const OPEN_AFTER: Duration = Duration::from_secs(1);
 const OPEN_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// An agent as `a1.example.com`, however the client wrote it. Has the cluster of this proxy.
-pub(crate) struct FullName<'a>(pub(crate) &'a AgentRef, pub(crate) &'a Cluster);
+pub struct FullName<'a>(pub &'a AgentRef, pub &'a Cluster);
 
 impl fmt::Display for FullName<'_> {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -36,11 +36,11 @@ impl fmt::Display for FullName<'_> {
 
 /// Counts the lines that an open connection has had.
 #[derive(Debug, Default)]
-pub(crate) struct OpenLines(AtomicU64);
+pub struct OpenLines(AtomicU64);
 
 impl OpenLines {
     /// Whether the caller must write a line now.
-    pub(crate) fn take_due(&self, age: Duration) -> bool {
+    pub fn take_due(&self, age: Duration) -> bool {
         let due = 1 + age.as_secs() / OPEN_INTERVAL.as_secs();
         age >= OPEN_AFTER && self.0.fetch_max(due, Ordering::Relaxed) < due
     }
@@ -48,24 +48,24 @@ impl OpenLines {
 
 /// The line of a connection or a request that is still open. It has no bytes and no duration, so that sums over all
 /// lines count those once.
-pub(crate) struct OpenLine<'a> {
-    pub(crate) agent: FullName<'a>,
-    pub(crate) target: &'a dyn fmt::Display,
-    pub(crate) principal: &'a Principal,
-    pub(crate) attributes: &'a UserAttributes,
-    pub(crate) claimed: Option<&'a Principal>,
-    pub(crate) client: Option<IpAddr>,
-    pub(crate) listen: Option<ListenRange>,
-    pub(crate) site: Option<&'a str>,
-    pub(crate) is_resumed: bool,
-    pub(crate) probe_by: Option<&'a str>,
-    pub(crate) claimed_probe_by: Option<&'a str>,
-    pub(crate) age: Duration,
-    pub(crate) trace: TraceContext,
+pub struct OpenLine<'a> {
+    pub agent: FullName<'a>,
+    pub target: &'a dyn fmt::Display,
+    pub principal: &'a Principal,
+    pub attributes: &'a UserAttributes,
+    pub claimed: Option<&'a Principal>,
+    pub client: Option<IpAddr>,
+    pub listen: Option<ListenRange>,
+    pub site: Option<&'a str>,
+    pub is_resumed: bool,
+    pub probe_by: Option<&'a str>,
+    pub claimed_probe_by: Option<&'a str>,
+    pub age: Duration,
+    pub trace: TraceContext,
 }
 
 impl OpenLine<'_> {
-    pub(crate) fn write(&self) {
+    pub fn write(&self) {
         tracing::info!(
             target: "access",
             kind = "open",

@@ -11,7 +11,6 @@
 //! | `rate.rs` | a rate limiter |
 //! | `source.rs` | groups addresses into clients |
 //! | `spread.rs` | spreads reconnects over time |
-//! | `web_tls.rs` | TLS with programs that are not nodes |
 
 pub(crate) mod disconnect;
 pub(crate) mod environment;
@@ -22,4 +21,3 @@ pub(crate) mod rate;
 pub(crate) mod settings;
 pub(crate) mod source;
 pub(crate) mod spread;
-pub(crate) mod web_tls;

@@ -1,28 +1,23 @@
 //! Listeners for users.
 //!
 //! A kind of ingress is a module that implements `ServeConnection`, and one line in `prepare`. Only `udp` has no
-//! connections, and serves its ports itself.
+//! connections, and serves its ports itself. The [edge](crate::edge) implements the kinds `http` and `sites`.
 
-mod auth;
-mod bandwidth;
-mod capacity;
-mod certificates;
-mod client_hello;
-mod client_rates;
+pub(crate) mod bandwidth;
+pub(crate) mod capacity;
+pub(crate) mod certificates;
 mod counting;
 mod gateway;
-mod http;
 mod https;
 mod open_files;
 mod ports;
 mod proxy_protocol;
-mod revocation;
-mod running;
-mod shards;
-mod sites;
-mod tcp;
+pub(crate) mod revocation;
+pub(crate) mod running;
+pub(crate) mod shards;
+pub(crate) mod tcp;
 mod tickets;
-mod tls;
+pub(crate) mod tls;
 mod tls_context;
 mod udp;
 pub(crate) mod visitors;
@@ -46,23 +41,21 @@ use prometheus::IntGauge;
 use tokio_util::sync::CancellationToken;
 
 use self::capacity::ConnectionPermit;
-pub(super) use self::client_rates::ClientRates;
-pub(super) use self::http::target_tls;
 use self::ports::{BoundPorts, Listeners};
 use self::running::{ConfigEntry, PreparedIngress};
 pub(super) use self::running::{Ingresses, PreparedIngresses, RunningPort};
 pub(super) use self::shards::Shards;
 use self::tls::ClientTls;
-pub(super) use self::tls_context::TargetConfigs;
-use crate::acme::Acme;
 use crate::context::environment::Environment;
 use crate::context::lifecycle::{Lifecycle, Phase};
 use crate::context::metrics::outcomes::OutcomeCounters;
 use crate::context::settings::ProxySettings;
+use crate::edge::PrepareIngress;
 use crate::listen::ACCEPT_PAUSE;
 use crate::listen::websocket::WebSocketServer;
-use crate::router::Router;
 use crate::router::stream::Stream;
+use crate::router::{EdgeDialer, Router};
+use crate::site_certificates::SiteCertificates;
 
 const LOG_TARGET: &str = "node::proxy::ingress";
 
@@ -90,25 +83,24 @@ pub enum IngressError {
 }
 
 /// Prepares an ingress with the server for its kind.
-fn prepare(entry: &ConfigEntry<'_>) -> Result<PreparedIngress, IngressError> {
+fn prepare(
+    entry: &ConfigEntry<'_>,
+    at_edge: &mut PrepareIngress<'_>,
+) -> Result<PreparedIngress, IngressError> {
     match entry.config.protocol {
-        IngressProtocol::Http => entry.prepare::<http::Server>(),
-        IngressProtocol::Sites { .. } => entry.prepare::<sites::Server>(),
+        IngressProtocol::Http | IngressProtocol::Sites { .. } => at_edge(entry),
         IngressProtocol::Socks5(_) | IngressProtocol::Connect(_) => {
-            entry.prepare::<gateway::Server>()
+            entry.prepare(None, gateway::Server::new)
         }
-        IngressProtocol::Tcp(_) => entry.prepare::<tcp::Server>(),
+        IngressProtocol::Tcp(_) => entry.prepare(None, tcp::Server::new),
         IngressProtocol::Udp(_) => entry.prepare_udp(),
     }
 }
 
 /// Serves the connections of one ingress.
-trait ServeConnection: Sized + Send + Sync + 'static {
+pub trait ServeConnection: Send + Sync + 'static {
     /// The protocols that the ingress offers in TLS handshakes, in order of preference.
     const ALPN: &[&[u8]] = &[];
-
-    /// Creates the server. Must start nothing, because another ingress of the config may still fail.
-    fn new(ingress: Arc<Ingress>) -> Result<Self, IngressError>;
 
     /// Returns the server for the port of a range that is `offset` above the first.
     fn for_port(self: &Arc<Self>, _offset: u16) -> Arc<Self> {
@@ -136,32 +128,36 @@ trait ServeConnection: Sized + Send + Sync + 'static {
 
 /// The parts of the proxy that ingresses use.
 #[derive(Debug)]
-pub(super) struct IngressContext {
-    pub(super) env: Arc<Environment>,
-    pub(super) settings: Arc<ProxySettings>,
-    pub(super) lifecycle: Arc<Lifecycle>,
+pub struct IngressContext {
+    pub env: Arc<Environment>,
+    pub settings: Arc<ProxySettings>,
+    pub lifecycle: Arc<Lifecycle>,
     pub(super) router: Arc<Router>,
-    pub(super) websocket: Arc<WebSocketServer>,
-    pub(super) acme: Arc<Acme>,
-    pub(super) shards: Arc<Shards>,
+    /// What the edge may use of `router`.
+    pub dialer: EdgeDialer,
+    pub websocket: Arc<WebSocketServer>,
+    pub(super) certificates: Arc<dyn SiteCertificates>,
+    pub shards: Arc<Shards>,
     pub(super) udp_ports: Arc<NodePorts>,
-    pub(super) client_rates: ClientRates,
     /// The streams that peers have forwarded for their visitors.
     pub(super) forwarded: visitors::Visitors,
     /// The ingresses of the current config.
-    pub(super) running: Live<Vec<Weak<Ingress>>>,
+    pub running: Live<Vec<Weak<Ingress>>>,
 }
 
-/// A bound ingress.
+/// A bound ingress: the state that its connections share, whatever its kind.
+///
+/// It outlasts a reload that keeps its ports and its protocol, which only replaces its settings. Once it is `removed`,
+/// its open connections continue under the rules of [`Self::current`], and its own settings no longer change.
 #[derive(Debug)]
-pub(super) struct Ingress {
-    context: Arc<IngressContext>,
+pub struct Ingress {
+    pub context: Arc<IngressContext>,
     /// The current settings, which a reload replaces.
     settings: Live<IngressSettings>,
     /// The address of the first port.
-    address: SocketAddr,
+    pub address: SocketAddr,
     /// The name in the principal, the log and the metrics.
-    name: ListenRange,
+    pub name: ListenRange,
     ports: BoundPorts,
     /// It has the address of `quic.websocket_listen`, or has taken that port over from an ingress that had it.
     has_node_port: bool,
@@ -170,10 +166,10 @@ pub(super) struct Ingress {
     /// For an ingress with `redirect` and trusted proxies: the one to which it redirects.
     https: Live<Weak<Self>>,
     /// Cancelled when the ingress is removed from the config.
-    removed: CancellationToken,
+    pub removed: CancellationToken,
     /// Limits the warnings about PROXY headers.
     header_warnings: Mutex<Throttle>,
-    bandwidth: bandwidth::BandwidthLimit,
+    pub bandwidth: bandwidth::BandwidthLimit,
     capacity: capacity::Capacity,
     /// Only the kind `sites` has any.
     visitors: visitors::Visitors,
@@ -183,12 +179,12 @@ pub(super) struct Ingress {
 
 impl Ingress {
     /// Returns the current settings.
-    fn settings(&self) -> Arc<IngressSettings> {
+    pub fn settings(&self) -> Arc<IngressSettings> {
         self.settings.now()
     }
 
     /// Returns whether nodes open their WebSockets on this port.
-    fn accepts_nodes(&self) -> bool {
+    pub fn accepts_nodes(&self) -> bool {
         self.has_node_port && self.settings().config.can_accept_nodes()
     }
 
@@ -203,7 +199,7 @@ impl Ingress {
     }
 
     /// Completes when the proxy drains, or when the ingress is removed from the config.
-    async fn leaving(&self) {
+    pub async fn leaving(&self) {
         tokio::select! {
             () = self.context.lifecycle.wait_for(|phase| phase == Phase::Draining) => {}
             () = self.removed.cancelled() => {}
@@ -211,7 +207,7 @@ impl Ingress {
     }
 
     /// Performs the TLS handshake if the ingress has TLS.
-    async fn accept_tls(
+    pub async fn accept_tls(
         &self,
         socket: Box<dyn Socket>,
     ) -> io::Result<(Box<dyn Socket>, ClientTls)> {
@@ -224,7 +220,7 @@ impl Ingress {
     }
 
     /// Returns the user's identity, or the principal of the ingress for an anonymous user.
-    fn actor(&self, identity: Option<&Actor>) -> Actor {
+    pub fn actor(&self, identity: Option<&Actor>) -> Actor {
         identity.unwrap_or(&self.anonymous).clone()
     }
 
@@ -240,17 +236,17 @@ impl Ingress {
 
 /// The settings of an ingress.
 #[derive(Debug)]
-struct IngressSettings {
-    config: IngressConfig,
+pub struct IngressSettings {
+    pub config: IngressConfig,
     /// The sites of the proxy. Only the kind `sites` serves them.
-    sites: Arc<SiteTable<Site>>,
-    /// That of one of these sites.
-    login_url: Option<LoginUrl>,
+    pub sites: Arc<SiteTable<Site>>,
+    /// The `login_url` of the first site that has one, if the ingress serves sites.
+    pub login_url: Option<LoginUrl>,
     /// The `trusted_proxies` of `config`.
-    fronts: ClientNetworks,
-    tls: Option<tls::Acceptor>,
+    pub fronts: ClientNetworks,
+    pub tls: Option<tls::Acceptor>,
     /// For `https` targets and login services; only for the kinds `http` and `sites`.
-    target_tls: Option<Arc<rustls::ClientConfig>>,
+    pub target_tls: Option<Arc<rustls::ClientConfig>>,
 }
 
 /// Accepts connections on the first shard until the ingress is leaving, then waits until they end or are cut.

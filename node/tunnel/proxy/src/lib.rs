@@ -1,7 +1,8 @@
 //! The proxy accepts agents and users, and connects users to the targets of agents.
 //!
 //! It knows both only by their frames, so it must not know the code of the agent, of a user's client or of developer
-//! sessions. For its tunnels to other clusters, it runs `mesh-pool` as an agent does.
+//! sessions. For its tunnels to other clusters, it runs `mesh-pool` as an agent does. It reaches the web server for
+//! sites, `mesh-edge`, only through the traits in [`edge`].
 //!
 //! `start.rs` creates the parts and connects them, and each struct lists the parts that it uses. The folders form
 //! layers, which docs/internals/architecture.md lists.
@@ -33,16 +34,17 @@
 mod target_macro;
 
 mod access_log;
-mod acme;
 mod clients;
 mod context;
 mod directory;
+pub mod edge;
 mod health;
-pub mod ingress;
+mod ingress;
 mod listen;
 mod peers;
 mod report;
-pub mod router;
+mod router;
+mod site_certificates;
 mod start;
 pub mod tunnels;
 
@@ -77,6 +79,7 @@ use self::directory::AgentDirectory;
 pub use self::directory::agent_connection::AgentConnection;
 use self::directory::members::SharedMembership;
 pub use self::directory::members::Start;
+pub use self::ingress::IngressError;
 use self::ingress::Ingresses;
 use self::listen::websocket::WebSocketServer;
 pub use self::peers::history::{PastPeer, ProxyHistory};
@@ -86,8 +89,9 @@ pub use self::report::{InvalidQuery, Reports};
 use self::router::Router;
 pub use self::router::dialer::{Dialer, DialerError};
 pub use self::router::stream::{DirectStream, Stream};
+pub use self::router::{DialError, DialRequest};
 pub use self::start::reload::ProxyReload;
-pub use self::start::{ProxyParts, StartError};
+pub use self::start::{ProxyAssembly, StartError};
 use self::tunnels::Tunnels;
 
 const LOG_TARGET: &str = "node::proxy";

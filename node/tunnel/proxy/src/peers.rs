@@ -83,7 +83,6 @@ use self::history::History;
 pub(super) use self::maintain::peer_addresses;
 use self::reads::ReadServer;
 use self::snapshots::Snapshots;
-use crate::acme::Acme;
 use crate::clients::check;
 use crate::clients::users::UserServer;
 use crate::context::environment::Environment;
@@ -93,6 +92,7 @@ use crate::directory::AgentDirectory;
 use crate::directory::members::SharedMembership;
 use crate::directory::peer_links::PeerLinks;
 use crate::router::Router;
+use crate::site_certificates::SiteCertificates;
 
 const LOG_TARGET: &str = "node::proxy::peers";
 
@@ -113,7 +113,7 @@ pub(super) struct Peers {
     pub(super) links: Arc<PeerLinks>,
     pub(super) history: Arc<History>,
     pub(super) snapshots: Arc<Snapshots>,
-    pub(super) acme: Arc<Acme>,
+    pub(super) certificates: Arc<dyn SiteCertificates>,
     pub(super) router: Arc<Router>,
     pub(super) transports: Arc<Transports>,
     pub(super) users: Arc<UserServer>,

@@ -24,7 +24,7 @@ mod whole_mesh;
 
 use std::collections::BTreeSet;
 use std::str::FromStr;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use mesh_api::admin_api::{
     Expiry, Peer, PeerConnection, PeerConnectionFields, PeerFields, Problem, ProxyStatus,
@@ -44,7 +44,6 @@ pub use self::sites::SitesReport;
 pub use self::traffic::UsageReport;
 pub use self::view::View;
 pub use self::whole_mesh::{DiscoveryError, MeshOverview, PeerOverviews, Reader};
-use crate::acme::Acme;
 use crate::clients::users::UserConnections;
 use crate::context::environment::Environment;
 use crate::context::lifecycle::{Lifecycle, Phase};
@@ -54,6 +53,7 @@ use crate::directory::AgentDirectory;
 use crate::directory::agent_connection::AgentConnection;
 use crate::directory::members::SharedMembership;
 use crate::directory::peer_links::{PeerLink, PeerLinks};
+use crate::edge::Edge;
 use crate::health::sites::SiteHealth;
 use crate::peers::comparison::Comparison;
 use crate::peers::history::History;
@@ -61,6 +61,7 @@ use crate::peers::peer_addresses;
 use crate::peers::reads::PeerReader;
 use crate::peers::snapshots::Snapshots;
 use crate::router::Router;
+use crate::site_certificates::SiteCertificates;
 use crate::tunnels::Resources;
 
 /// A parameter of the request is invalid.
@@ -91,9 +92,8 @@ pub struct ProxyReporter {
     pub(super) router: Arc<Router>,
     /// The tunnel resources, if the node has a store.
     pub(super) tunnels: Option<Arc<Resources>>,
-    pub(super) acme: Arc<Acme>,
-    /// The TLS config for targets of the ingresses without `upstream_ca`.
-    pub(super) system_tls: Arc<OnceLock<Arc<rustls::ClientConfig>>>,
+    pub(super) edge: Arc<dyn Edge>,
+    pub(super) certificates: Arc<dyn SiteCertificates>,
     pub(super) ingress_addrs: Arc<Live<Vec<ListenRange>>>,
     /// The problem of the state directory, if the last write failed.
     pub(super) state_problem: Arc<Live<Option<Problem>>>,

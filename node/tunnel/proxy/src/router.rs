@@ -13,7 +13,7 @@
 //!
 //! | type | file | job |
 //! |---|---|---|
-//! | `InboundStream`, `Dialer` | `inbound.rs`, `dialer.rs` | bring the dials of other nodes, and of an application |
+//! | `InboundStream`, `Dialer`, `EdgeDialer` | `inbound.rs`, `dialer.rs`, `edge_dialer.rs` | bring the dials of other nodes, of an application, and of the HTTP edge |
 //! | `Router` | this one, `ingresses.rs`, `signer.rs` | passes a dial through the parts |
 //! | `Revoker` | `revocation.rs` | checks open streams again after a reload |
 //! | `Failover` | `failover.rs` | decides when an open stream leaves a silent hop |
@@ -34,6 +34,7 @@ mod access;
 mod balance;
 pub(crate) mod dialer;
 mod direct;
+mod edge_dialer;
 mod extensions;
 mod failover;
 mod flow;
@@ -52,7 +53,6 @@ pub(crate) mod stream;
 use std::sync::Arc;
 
 use mesh_config::AliasRule;
-use mesh_io::slots::Slots;
 use mesh_link::dial::EarlyBytes;
 use mesh_proto::name::{AgentRef, Cluster};
 use mesh_proto::refusal::Reason;
@@ -63,9 +63,11 @@ use tokio::time::Instant;
 use self::access::AccessControl;
 pub(super) use self::access::{AllowedBy, Destination};
 use self::balance::Balancer;
+pub use self::balance::attempts::{Attempt, Attempts};
 pub(super) use self::balance::candidates::Condition;
-pub(super) use self::balance::usage::LoadGuard;
+pub use self::balance::usage::LoadGuard;
 use self::direct::DirectConnector;
+pub use self::edge_dialer::{DialVersion, EdgeDialer};
 use self::failover::Failover;
 use self::flow::DialledFlow;
 pub(super) use self::flow::verdict::{FlowVerdict, on_verdict};
@@ -73,22 +75,20 @@ pub(super) use self::hop::NextHop;
 use self::hop::find::HopFinder;
 use self::hop::open::HopOpener;
 pub(super) use self::inbound::InboundStream;
-pub(super) use self::ingresses::DialVersion;
 use self::joining::JoinWait;
 use self::notice::Notifier;
 use self::record::DialRecorder;
 pub(super) use self::record::journal::{Journal, JournalEntry};
 use self::record::refusals::Refusals;
 use self::record::trace::Traces;
-pub(crate) use self::request::FailedDial;
-pub(super) use self::request::{DialEntry, Refusal, SearchScope};
-pub use self::request::{DialError, DialRequest};
-pub(super) use self::revocation::Readmission;
+pub(super) use self::request::SearchScope;
+pub use self::request::{DialEntry, DialError, DialRequest, FailedDial, Refusal};
+pub use self::revocation::Readmission;
 use self::revocation::Revoker;
 use self::search::Searcher;
 use self::stream::Stream;
-pub(super) use self::stream::route::StreamRoute;
-pub(super) use self::stream::waits::StreamWaits;
+pub use self::stream::route::StreamRoute;
+pub use self::stream::waits::StreamWaits;
 use crate::context::environment::Environment;
 use crate::context::lifecycle::Lifecycle;
 use crate::context::metrics::Path;
@@ -134,8 +134,6 @@ pub(super) struct Router {
     pub(super) refusals: Arc<Refusals>,
     /// Counts the dials that wait for a free QUIC stream.
     pub(super) stream_waits: Arc<StreamWaits>,
-    /// The requests of the sites with `requests_max`, at all ingresses.
-    pub(super) site_requests: Slots,
 }
 
 impl Router {
@@ -233,7 +231,6 @@ impl Router {
             traces,
             refusals,
             stream_waits,
-            site_requests: Slots::default(),
         }
     }
 

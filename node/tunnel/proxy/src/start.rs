@@ -20,7 +20,7 @@ use std::sync::Arc;
 use mesh_config::{ProxyConfig, ProxySpec, Role, RoleSpec, RoleStartError, Settings};
 use mesh_io::clock::WallClock;
 use mesh_io::live::Live;
-use mesh_io::net::{BoxFuture, Network, SystemNetwork};
+use mesh_io::net::{BoxFuture, Network};
 use mesh_io::tasks::Tasks;
 use mesh_link::denied;
 use mesh_link::flow::NodePorts;
@@ -38,7 +38,6 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use crate::Proxy;
-use crate::acme::Acme;
 use crate::clients::administer::AdminApi;
 use crate::clients::users::UserServer;
 use crate::context::environment::Environment;
@@ -51,9 +50,10 @@ use crate::directory::absent::file::AgentsFile;
 use crate::directory::agent_connection::AgentConnections;
 use crate::directory::members::SharedMembership;
 use crate::directory::peer_links::PeerLinks;
+use crate::edge::{ClusterView, CreateEdge, EdgeContext, EdgeDialer};
 use crate::health::isolation::IsolationMonitor;
 use crate::ingress::visitors::Visitors;
-use crate::ingress::{self, ClientRates, IngressContext, Ingresses, PreparedIngresses, Shards};
+use crate::ingress::{self, IngressContext, Ingresses, PreparedIngresses, Shards};
 use crate::listen::admission::Admission;
 use crate::listen::websocket::WebSocketServer;
 use crate::listen::{listen, server_config};
@@ -89,64 +89,34 @@ pub enum StartError {
     Metrics(#[from] MetricsError),
 }
 
-/// The parts from which a proxy is created, besides its config. The defaults are those of the `mesh` binary.
+/// The parts from which a proxy is created, besides its config. `mesh-app` creates this from the public `ProxyParts`,
+/// which documents the fields, and adds the edge.
 #[derive(Debug)]
-pub struct ProxyParts {
-    /// The network for all sockets.
+pub struct ProxyAssembly {
     pub network: Arc<dyn Network>,
-    /// The registry for the metrics.
     pub registry: Registry,
-    /// The source of randomness.
     pub random: Random,
-    /// The clock that decides whether certificates are valid.
     pub clock: WallClock,
-    /// The hooks of the embedding application.
     pub hooks: Hooks,
-    /// The store for tunnel resources, instead of the one in `[store]`. The proxy does not close it.
     pub store: Option<Arc<dyn Store>>,
-    /// One runtime per shard; the first one also accepts the connections of ingresses, and all of them serve those.
     pub shards: Vec<Handle>,
-}
-
-impl ProxyParts {
-    /// The network and clock of the system, no hooks, and one shard on the runtime of the caller.
-    ///
-    /// # Panics
-    /// Outside of a tokio runtime.
-    #[must_use]
-    pub fn new() -> Self {
-        Self {
-            network: Arc::new(SystemNetwork),
-            registry: Registry::new(),
-            random: Random::system(),
-            clock: WallClock::system(),
-            hooks: Hooks::default(),
-            store: None,
-            shards: vec![Handle::current()],
-        }
-    }
-}
-
-impl Default for ProxyParts {
-    fn default() -> Self {
-        Self::new()
-    }
+    pub edge: CreateEdge,
 }
 
 impl Proxy {
     /// Starts a proxy without the metrics and admin listeners of `app::start`. All its own
-    /// listeners are bound when this returns.
+    /// listeners are bound when this returns. Pass a `ProxyParts` as `parts`.
     ///
     /// # Errors
     /// If the settings are an agent's, or the proxy cannot start.
     pub async fn from_settings(
         settings: Settings,
-        parts: ProxyParts,
+        parts: impl Into<ProxyAssembly>,
     ) -> Result<Self, RoleStartError<StartError>> {
         let RoleSpec::Proxy(spec) = settings.0.into_role() else {
             return Err(RoleStartError::OtherRole(Role::Agent));
         };
-        Self::from_spec(*spec, parts, false)
+        Self::from_spec(*spec, parts.into(), false)
             .await
             .map_err(RoleStartError::Start)
     }
@@ -158,7 +128,7 @@ impl Proxy {
     #[doc(hidden)]
     pub fn from_spec(
         config: ProxySpec,
-        parts: ProxyParts,
+        parts: ProxyAssembly,
         has_admin_api: bool,
     ) -> BoxFuture<'static, Result<Self, StartError>> {
         Box::pin(Self::build(config, parts, has_admin_api))
@@ -166,7 +136,7 @@ impl Proxy {
 
     async fn build(
         mut config: ProxySpec,
-        parts: ProxyParts,
+        parts: ProxyAssembly,
         has_admin_api: bool,
     ) -> Result<Self, StartError> {
         let mut rng = parts.random.generator();
@@ -256,13 +226,24 @@ impl Proxy {
             &server,
             quic_addr,
         )?;
-        let acme = Arc::new(Acme::new());
+        let dialer = EdgeDialer(router.clone());
+        let edge = (parts.edge)(EdgeContext {
+            env: env.clone(),
+            settings: settings.clone(),
+            lifecycle: lifecycle.clone(),
+            cluster: ClusterView {
+                env: env.clone(),
+                directory: directory.clone(),
+                links: links.clone(),
+            },
+            dialer: dialer.clone(),
+        });
         let context = IngressContext {
             running: Live::new(Vec::new()),
             forwarded: Visitors::new(),
-            client_rates: ClientRates::default(),
             udp_ports: NodePorts::new(env.node_metrics.flows.clone()),
-            acme: acme.clone(),
+            certificates: edge.certificates(),
+            dialer,
             websocket: websocket.clone(),
             env: env.clone(),
             settings: settings.clone(),
@@ -274,7 +255,7 @@ impl Proxy {
                 parts.shards.clone()
             })),
         };
-        let mut ingresses = Ingresses::new(context, first.clone());
+        let mut ingresses = Ingresses::new(context, edge.clone(), first.clone());
         // All ingresses are bound before any is served, so that a port in use leaves nothing running.
         let (prepared, config) = match ingresses.prepare(&config) {
             Err(error) if config.follow.is_some() && snapshots.copy().is_some() => {
@@ -339,8 +320,8 @@ impl Proxy {
                 discovery_state: Arc::new(Live::new(Err(DiscoveryError::Starting))),
                 has_agents_file: agents_file.as_ref().is_some_and(|file| file.was_read),
                 tunnels: resources,
-                acme,
-                system_tls: ingresses.system_tls.clone(),
+                certificates: edge.certificates(),
+                edge,
                 ingress_addrs: ingresses.addresses.clone(),
             },
             env,
@@ -369,10 +350,10 @@ impl Proxy {
             .spawn(websocket.run(acceptor, from_ingress, parts.shards.clone()));
         proxy.spawn_monitors(links.clone(), isolation, state_path);
         proxy.spawn_agent_records();
-        proxy.spawn_snapshots(links.clone());
+        proxy.spawn_snapshots(links);
         proxy.spawn_tunnels(&parts.shards)?;
         proxy.spawn_mesh(peers);
-        proxy.spawn_certificate_orders(links);
+        proxy.spawn_edge();
         proxy.spawn_renewal();
         if let Some(state_dir) = state_dir {
             let (starts, cut) = (proxy.starts(), proxy.lifecycle.cut.clone());
@@ -390,7 +371,7 @@ impl Proxy {
 }
 
 /// Registers the metrics, and combines them with the other `parts`.
-fn environment(config: &ProxyConfig, parts: &ProxyParts) -> Result<Environment, MetricsError> {
+fn environment(config: &ProxyConfig, parts: &ProxyAssembly) -> Result<Environment, MetricsError> {
     let node_metrics = NodeMetrics::new(&parts.registry)?;
     node_metrics.identify(&parts.registry, &config.common.credentials)?;
     shards::register(&parts.registry, &parts.shards)?;
@@ -423,7 +404,7 @@ fn profile(config: &ProxyConfig, epoch: u64) -> Profile {
 /// Opens the store of tunnel resources, if one is configured.
 async fn resources(
     config: &ProxyConfig,
-    parts: &ProxyParts,
+    parts: &ProxyAssembly,
 ) -> Result<Option<Arc<Resources>>, StartError> {
     let (store, store_name) = match (&parts.store, &config.store) {
         (Some(store), _) => (store.clone(), None),

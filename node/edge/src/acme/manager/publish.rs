@@ -82,7 +82,7 @@ impl OrderManager {
     fn failed_order(&self, name: &str, wait: &WaitFile) -> Problem {
         let check = if wait.transient_failures > 0 {
             "if this lasts, check the authority's status and rate limits, and that this host reaches it"
-        } else if wait.is_failed_challenge && !self.context.links.all().is_empty() {
+        } else if wait.is_failed_challenge && !self.context.cluster.peers().is_empty() {
             "check that port 443 of this name, or port 80 behind a CDN, leads to an ingress, and that all proxies set proxy.share_acme_keys"
         } else if wait.is_failed_challenge {
             "check that port 443 of this name, or port 80 behind a CDN, leads to an ingress"

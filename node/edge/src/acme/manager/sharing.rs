@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use certs::format_utc;
 use mesh_proto::wire::acme::AcmeSubject;
+use mesh_proxy::edge::Phase;
 
 use super::{AcmeAuthority, CERTIFICATE, ORDER, OrderManager, WAIT};
 use crate::acme::peers;
 use crate::acme::turns;
 use crate::acme::turns::OrderTurn;
-use crate::context::lifecycle::Phase;
 
 const LOG_TARGET: &str = "node::proxy::ingress::acme::manager::sharing";
 

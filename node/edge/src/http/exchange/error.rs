@@ -7,9 +7,9 @@ use mesh_proto::name::AgentRef;
 use mesh_proto::refusal::Reason;
 use mesh_proto::target::Target;
 
-use crate::ingress::http::body::UserBodyError;
-use crate::ingress::http::respond::ErrorResponse;
-use crate::ingress::http::upstream::SendError;
+use crate::http::body::UserBodyError;
+use crate::http::respond::ErrorResponse;
+use crate::http::upstream::SendError;
 
 pub(super) enum ExchangeError {
     /// The target has not processed the request, so the user can repeat it.

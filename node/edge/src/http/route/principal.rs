@@ -5,12 +5,12 @@ use mesh_config::{Authorities, IngressAuth, TokenTable};
 use mesh_io::http::body::ReceivedBody;
 use mesh_proto::actor::Actor;
 use mesh_proto::refusal::Reason;
+use mesh_proxy::edge::ONLY_USERS;
 
 use super::Lookup;
-use crate::ingress::auth;
-use crate::ingress::http::respond::ErrorResponse;
-use crate::ingress::http::revocation::RequestAdmission;
-use crate::ingress::tls::ONLY_USERS;
+use crate::auth;
+use crate::http::respond::ErrorResponse;
+use crate::http::revocation::RequestAdmission;
 
 impl Lookup<'_> {
     /// Returns the principal, and a `Set-Cookie` for the response. Records a token or a ticket in `admission`.

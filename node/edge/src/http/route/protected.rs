@@ -6,10 +6,10 @@ use mesh_io::http::body::ReceivedBody;
 use mesh_proto::site::NameMatch;
 
 use super::{Lookup, Route, mapping_of};
-use crate::ingress::auth::{self, AcceptedToken};
-use crate::ingress::http::respond::ErrorResponse;
-use crate::ingress::http::site_path::{PathReadings, UrlMapping};
-use crate::ingress::http::webdav;
+use crate::auth::{self, AcceptedToken};
+use crate::http::respond::ErrorResponse;
+use crate::http::site_path::{PathReadings, UrlMapping};
+use crate::http::webdav;
 
 impl Lookup<'_> {
     /// Rejects a path that the target could resolve to one outside the site, or to that of a site with other access.

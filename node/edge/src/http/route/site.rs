@@ -13,12 +13,12 @@ use mesh_proto::refusal::Reason;
 use mesh_proto::site::SiteTable;
 
 use super::{Lookup, Route, mapping_of, needs_address, requested};
-use crate::ingress::auth;
-use crate::ingress::http::login::{IdentityFields, LoginQuery};
-use crate::ingress::http::path::Scheme;
-use crate::ingress::http::respond::ErrorResponse;
-use crate::ingress::http::sso::LoginStep;
-use crate::ingress::http::{hosts, preflight, webdav};
+use crate::auth;
+use crate::http::login::{IdentityFields, LoginQuery};
+use crate::http::path::Scheme;
+use crate::http::respond::ErrorResponse;
+use crate::http::sso::LoginStep;
+use crate::http::{hosts, preflight, webdav};
 
 impl Lookup<'_> {
     /// Whether this ingress leads `name` to the `http_target` of a passthrough site.
@@ -87,8 +87,8 @@ impl Lookup<'_> {
         }
         // Before the credentials are checked, so that it also limits guesses.
         if !self
-            .ingress
-            .context
+            .server
+            .edge
             .client_rates
             .admits(site, self.client.address)
         {
@@ -163,7 +163,7 @@ impl Lookup<'_> {
             client: self.client.clone(),
             actor,
             application: backend
-                .application(Some(&label), self.server.ingress.context.router.cluster()),
+                .application(Some(&label), &self.server.ingress.context.settings.cluster),
             site: Some(label),
             requests_max: site.requests_max,
             response_timeout: site.response_timeout,

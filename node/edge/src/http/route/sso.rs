@@ -8,10 +8,10 @@ use mesh_proto::actor::Actor;
 use mesh_proto::site::NameMatch;
 
 use super::Lookup;
-use crate::ingress::auth::TOKEN_HEADER;
-use crate::ingress::http::respond::ErrorResponse;
-use crate::ingress::http::revocation::RequestAdmission;
-use crate::ingress::http::sso::{SiteLogin, answer_stray_ticket};
+use crate::auth::TOKEN_HEADER;
+use crate::http::respond::ErrorResponse;
+use crate::http::revocation::RequestAdmission;
+use crate::http::sso::{SiteLogin, answer_stray_ticket};
 
 impl Lookup<'_> {
     /// Returns the ingress as the principal of a person. A grant of her own would also permit `mesh forward` to the target,

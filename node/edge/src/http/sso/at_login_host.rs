@@ -13,11 +13,11 @@ use mesh_api::sso::web::{
     self, CALLBACK_PATH, IssuedTicket, TicketRequest, WebStart, WebStartRequest, digest_of,
 };
 use mesh_config::{Backend, LoginUrl, Site, SsoAuth};
-use mesh_link::dial::EarlyBytes;
 use mesh_proto::name::UserGroup;
 use mesh_proto::refusal::Reason;
 use mesh_proto::site::SiteTable;
 use mesh_proto::text::truncated;
+use mesh_proxy::edge::{DialEntry, Ingress, SignerError};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -25,17 +25,14 @@ use super::cookies::{self, LoginSecrets};
 use super::state::{LoginState, RESTARTED_BY_LOGIN_HOST, StepQuery, start_url, to_query};
 use super::tickets::TICKET_BYTES_MAX;
 use super::{LOGIN_PATH, TICKET_PATH, responses};
-use crate::ingress::Ingress;
-use crate::ingress::http::access::AccessLogEntry;
-use crate::ingress::http::respond::ErrorResponse;
-use crate::router::DialEntry;
-use crate::router::signer::SignerError;
+use crate::http::access::AccessLogEntry;
+use crate::http::respond::ErrorResponse;
 
 /// The most characters of a provider's error that are shown.
 const ERROR_CHARS_MAX: usize = 300;
 
 /// A request for [`LOGIN_PATH`] or [`CALLBACK_PATH`].
-pub(in crate::ingress::http) struct LoginStep {
+pub(in crate::http) struct LoginStep {
     is_callback: bool,
     query: StepQuery,
     secrets: LoginSecrets,
@@ -65,7 +62,7 @@ struct Destination<'a> {
 }
 
 impl LoginStep {
-    pub(in crate::ingress::http) fn of<B>(
+    pub(in crate::http) fn of<B>(
         request: &Request<B>,
         login_url: &LoginUrl,
         sites: &Arc<SiteTable<Site>>,
@@ -82,7 +79,7 @@ impl LoginStep {
         })
     }
 
-    pub(in crate::ingress::http) async fn answer(
+    pub(in crate::http) async fn answer(
         &self,
         ingress: &Ingress,
         access: &AccessLogEntry,
@@ -274,21 +271,16 @@ impl Login<'_> {
         let running = context.running.now();
         let all = running.iter().filter_map(Weak::upgrade);
         let serving = Vec::from_iter(all.filter(|it| it.settings().config.serves(site)));
-        let application = backend.application(Some(&site.label), context.router.cluster());
+        let application = backend.application(Some(&site.label), &context.settings.cluster);
         let mut why = "no ingress serves the site".to_owned();
         for ingress in serving {
             let (client, entry) = (self.access.client_address(), dial_entry(&ingress));
             let visitor = ingress
                 .actor(None)
                 .choosing_target(site.lets_client_choose());
-            let dial = context.router.dial_backend(
-                backend,
-                application,
-                &visitor,
-                client,
-                entry,
-                EarlyBytes::default(),
-            );
+            let dial = context
+                .dialer
+                .dial_backend(backend, application, &visitor, client, entry);
             match dial.await {
                 Ok(_) => return Ok(()),
                 // The visitor may use another ingress, which has the grant.
@@ -350,7 +342,7 @@ impl Login<'_> {
         let body = self
             .ingress
             .context
-            .router
+            .dialer
             .post_to_signer(path, request, dial_entry(self.ingress))
             .await?;
         self.access.count_as_served();

@@ -10,18 +10,19 @@ use mesh_config::{LoginUrl, SsoAuth};
 use mesh_io::http::body::ReceivedBody;
 use mesh_io::http::{request_target, web};
 use mesh_proto::refusal::Reason;
+use mesh_proxy::edge::IngressContext;
 
 use super::cookies::{Cookie, LoginSecrets, SECRET_SECS, VALUE_BYTES_MAX};
 use super::state::{
     LoginState, RESTARTED_BY_SITE, STATE_BYTES_MAX, StepQuery, own_path, start_url,
 };
 use super::{LOGOUT_PATH, START_PATH, TICKET_PATH, TicketCache, Visitor, responses};
-use crate::ingress::http::access::AccessLogEntry;
-use crate::ingress::http::forwarded::Client;
-use crate::ingress::http::page::PageRequest;
-use crate::ingress::http::respond::ErrorResponse;
-use crate::ingress::http::route::requested;
-use crate::ingress::{IngressContext, auth};
+use crate::auth;
+use crate::http::access::AccessLogEntry;
+use crate::http::forwarded::Client;
+use crate::http::page::PageRequest;
+use crate::http::respond::ErrorResponse;
+use crate::http::route::requested;
 
 /// How long after a login a refusal is final, in seconds. Later, a new ticket may have the missing group.
 const FRESH_SECS: i64 = 10;
@@ -36,14 +37,14 @@ const RETURN_BYTES_MAX: usize = 2000;
 const LOGGED_OUT: &str = "logged-out";
 
 /// A request to a host name that has a site with `auth.sso`.
-pub(in crate::ingress::http) struct SiteLogin<'a> {
-    pub(in crate::ingress::http) request: &'a Request<ReceivedBody>,
-    pub(in crate::ingress::http) client: &'a Client,
-    pub(in crate::ingress::http) access: &'a AccessLogEntry,
-    pub(in crate::ingress::http) host: &'a str,
-    pub(in crate::ingress::http) sso: &'a SsoAuth,
-    pub(in crate::ingress::http) login_url: &'a LoginUrl,
-    pub(in crate::ingress::http) tickets: &'a TicketCache,
+pub(in crate::http) struct SiteLogin<'a> {
+    pub(in crate::http) request: &'a Request<ReceivedBody>,
+    pub(in crate::http) client: &'a Client,
+    pub(in crate::http) access: &'a AccessLogEntry,
+    pub(in crate::http) host: &'a str,
+    pub(in crate::http) sso: &'a SsoAuth,
+    pub(in crate::http) login_url: &'a LoginUrl,
+    pub(in crate::http) tickets: &'a TicketCache,
 }
 
 /// Why a request has no ticket that admits it.
@@ -57,13 +58,13 @@ enum TicketRefusal {
 
 impl SiteLogin<'_> {
     /// Returns the person whose ticket admits the request.
-    pub(in crate::ingress::http) fn admit(&self) -> Result<Arc<Visitor>, ErrorResponse> {
+    pub(in crate::http) fn admit(&self) -> Result<Arc<Visitor>, ErrorResponse> {
         self.check_ticket().map_err(|refusal| self.refuse(&refusal))
     }
 
     /// Whether a token decides instead. A browser that has begun a login sends the `Authorization` of the application, which
     /// must not be logged as a guess, and a challenge would open its dialog for a password.
-    pub(in crate::ingress::http) fn is_from_program(&self) -> bool {
+    pub(in crate::http) fn is_from_program(&self) -> bool {
         let headers = self.request.headers();
         let is_browser = || headers.contains_key("sec-fetch-dest") || is_navigation(self.request);
         self.secret().is_none()
@@ -125,7 +126,7 @@ impl SiteLogin<'_> {
     }
 
     /// Returns the response if the path is one of a login.
-    pub(in crate::ingress::http) fn answer_own_path(&self) -> Option<ErrorResponse> {
+    pub(in crate::http) fn answer_own_path(&self) -> Option<ErrorResponse> {
         let query = StepQuery::of(self.request);
         Some(match self.request.uri().path() {
             TICKET_PATH => self.receive_ticket(query),
@@ -265,7 +266,7 @@ impl SiteLogin<'_> {
 }
 
 /// Whether a request has a ticket, valid or not.
-pub(in crate::ingress::http) fn has_ticket(headers: &HeaderMap) -> bool {
+pub(in crate::http) fn has_ticket(headers: &HeaderMap) -> bool {
     stored_ticket(headers).is_some()
 }
 
@@ -284,7 +285,7 @@ fn stored_ticket(headers: &HeaderMap) -> Option<Cow<'_, [u8]>> {
 }
 
 /// Keeps a ticket from the target of a host that has no `auth.sso` at this proxy, as while a change spreads.
-pub(in crate::ingress::http) fn answer_stray_ticket(
+pub(in crate::http) fn answer_stray_ticket(
     request: &Request<ReceivedBody>,
 ) -> Option<ErrorResponse> {
     (request.uri().path() == TICKET_PATH).then(|| responses::redirect("/".into()))

@@ -5,10 +5,10 @@ use http::header::SET_COOKIE;
 use http::{HeaderMap, HeaderValue, Method, Request};
 use mesh_api::sso::web::digest_of;
 use mesh_io::http::web;
+use mesh_proxy::edge::IngressContext;
 
-use crate::ingress::IngressContext;
-use crate::ingress::auth::COOKIE_PREFIX;
-use crate::ingress::http::respond::ErrorResponse;
+use crate::auth::COOKIE_PREFIX;
+use crate::http::respond::ErrorResponse;
 
 /// The longest value, in bytes. Browsers drop a cookie above 4,096.
 pub(super) const VALUE_BYTES_MAX: usize = 3800;

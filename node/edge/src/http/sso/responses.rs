@@ -4,10 +4,10 @@ use http::header::{LOCATION, REFERRER_POLICY, WWW_AUTHENTICATE};
 use http::{HeaderValue, StatusCode};
 use mesh_io::http::web;
 use mesh_proto::refusal::Reason;
+use mesh_proxy::edge::Secret;
 
-use crate::access_log::logins::Secret;
-use crate::ingress::http::page::{CROSS_SITE_WORDING, LoginPage};
-use crate::ingress::http::respond::ErrorResponse;
+use crate::http::page::{CROSS_SITE_WORDING, LoginPage};
+use crate::http::respond::ErrorResponse;
 
 const TRY_AGAIN: &str = "Try again";
 

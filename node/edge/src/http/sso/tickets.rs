@@ -10,13 +10,13 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 use mesh_api::sso::web::digest_of;
 use mesh_proto::actor::{Actor, UserAttributes};
 use mesh_proto::principal::Principal;
+use mesh_proxy::edge::IngressContext;
 use parking_lot::RwLock;
 
 use super::cookies::VALUE_BYTES_MAX;
-use crate::ingress::IngressContext;
 
 /// The fields that tell the target the name, the address and the groups of a visitor.
-pub(in crate::ingress::http) const IDENTITY_FIELDS: [HeaderName; 3] = [
+pub(in crate::http) const IDENTITY_FIELDS: [HeaderName; 3] = [
     HeaderName::from_static("x-forwarded-user"),
     HeaderName::from_static("x-forwarded-email"),
     HeaderName::from_static("x-forwarded-groups"),
@@ -29,10 +29,10 @@ pub(super) const TICKET_BYTES_MAX: usize = 2 * VALUE_BYTES_MAX;
 const CACHED_MAX: usize = 8192;
 
 /// The holder of a valid ticket.
-pub(in crate::ingress::http) struct Visitor {
-    pub(in crate::ingress::http) actor: Actor,
+pub(in crate::http) struct Visitor {
+    pub(in crate::http) actor: Actor,
     /// The values of [`IDENTITY_FIELDS`].
-    pub(in crate::ingress::http) fields: HeaderMap,
+    pub(in crate::http) fields: HeaderMap,
     /// The result of the deny lists when the ticket was verified.
     pub(super) denial: Option<String>,
     verified: VerifiedTicket,
@@ -40,7 +40,7 @@ pub(in crate::ingress::http) struct Visitor {
 
 /// The verified tickets, by the secret of their browser.
 #[derive(Default)]
-pub(in crate::ingress::http) struct TicketCache(RwLock<HashMap<Box<str>, CachedTicket>>);
+pub(in crate::http) struct TicketCache(RwLock<HashMap<Box<str>, CachedTicket>>);
 
 struct CachedTicket {
     text: Box<[u8]>,
@@ -128,25 +128,19 @@ impl Visitor {
     }
 
     /// The ticket's last second, in Unix time.
-    pub(in crate::ingress::http) fn not_after(&self) -> i64 {
+    pub(in crate::http) fn not_after(&self) -> i64 {
         self.verified.not_after
     }
 
     /// Checks the current deny lists.
-    pub(in crate::ingress::http) fn check_denial(
-        &self,
-        context: &IngressContext,
-    ) -> Result<(), String> {
+    pub(in crate::http) fn check_denial(&self, context: &IngressContext) -> Result<(), String> {
         let checked = context.settings.check_certificate(&self.verified.leaf);
         checked.inspect_err(|why| self.record_refusal(context, why))
     }
 
     /// Keeps a refusal for `mesh explain`.
     pub(super) fn record_refusal(&self, context: &IngressContext, why: &str) {
-        context
-            .router
-            .refusals
-            .record_connection(&self.actor.principal, why);
+        context.dialer.record_refusal(&self.actor.principal, why);
     }
 
     /// Returns the text for the person, with the refused account and the contact.

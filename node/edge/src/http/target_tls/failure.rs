@@ -6,10 +6,9 @@ use certs::pinned::PinError;
 use mesh_config::{KeyPin, TargetTlsName};
 use mesh_proto::diagnosis::Diagnosis;
 use mesh_proto::refusal::Reason;
+use mesh_proxy::edge::{DialRequest, FailedDial};
 use rustls::pki_types::ServerName;
 use rustls::{AlertDescription, CertificateError, Error};
-
-use crate::router::{DialRequest, FailedDial};
 
 /// A target with several names answers an unknown one with a default certificate, an alert or a close.
 const SEND_NAME: &str = "if the target selects its certificate by name, set target_tls_name in the site, as in \"{host}\" for the visitor's name";

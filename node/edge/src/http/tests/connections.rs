@@ -109,7 +109,7 @@ async fn the_list_of_open_streams_keeps_its_limit() {
         let report = mesh
             .proxy
             .reporter()
-            .streams(&crate::report::View::Everything, &query)
+            .streams(&mesh_proxy::View::Everything, &query)
             .unwrap();
         assert_eq!((report.fitting, report.streams.len()), (3, listed));
         assert_eq!(report.streams[0].resumption, "plain");

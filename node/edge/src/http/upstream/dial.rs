@@ -1,16 +1,14 @@
 //! New connections to targets: the dial, and the TLS handshake.
 
 use mesh_proto::refusal::Reason;
+use mesh_proxy::edge::{DialRequest, FailedDial, Stream, shards};
 use tokio::time::Instant;
 use tokio_rustls::client::TlsStream;
 use tokio_util::either::Either;
 
 use super::{Delivery, PoolKey, Transport, Upstream};
-use crate::ingress::http::path::Scheme;
-use crate::ingress::http::target_tls::{self, HandshakeFailure};
-use crate::ingress::shards;
-use crate::router::stream::Stream;
-use crate::router::{DialRequest, FailedDial, SearchScope};
+use crate::http::path::Scheme;
+use crate::http::target_tls::{self, HandshakeFailure};
 
 impl Upstream {
     pub(super) async fn dial(
@@ -31,7 +29,7 @@ impl Upstream {
         if key.scheme == Scheme::Http {
             return Ok(Either::Left(tunnel));
         }
-        let rtt = self.router.route_of(request, &tunnel).rtt();
+        let rtt = self.dialer.route_of(request, &tunnel).rtt();
         let began = Instant::now();
         let stream = Box::pin(self.start_tls(tunnel, key, protocols, request, until)).await?;
         let is_tls12 =
@@ -42,7 +40,7 @@ impl Upstream {
     }
 
     async fn open(&self, request: &DialRequest) -> Result<Stream, FailedDial> {
-        let tunnel = self.router.dial(request, SearchScope::Mesh, None).await?;
+        let tunnel = self.dialer.dial(request).await?;
         shards::set_home(self.idle.shards.home_of(&tunnel));
         Ok(tunnel)
     }

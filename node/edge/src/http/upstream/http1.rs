@@ -18,6 +18,7 @@ use mesh_proto::name::AgentRef;
 use mesh_proto::refusal::Reason;
 use mesh_proto::target::IpProtocol;
 use mesh_proto::wire::TraceContext;
+use mesh_proxy::edge::{DialRequest, DialVersion, EdgeDialer, FailedDial, OpenStream, StreamRoute};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -26,8 +27,6 @@ use super::{
     Delivery, DeliveryError, IdleConnections, PoolKey, RequestBody, Route, Upstream, is_repeatable,
     repetition, stream_of,
 };
-use crate::router::stream::open::OpenStream;
-use crate::router::{DialRequest, DialVersion, FailedDial, Router, StreamRoute};
 
 const LOG_TARGET: &str = "node::proxy::ingress::http::upstream::http1";
 
@@ -59,11 +58,11 @@ pub(super) struct Connection {
 
 impl Connection {
     /// Only for a connection from the pool.
-    pub(super) fn is_usable(&mut self, router: &Router) -> bool {
+    pub(super) fn is_usable(&mut self, dialer: &EdgeDialer) -> bool {
         self.idle.check(&mut self.ended)
             && !self.route.is_silent()
             && !self.sender.is_closed()
-            && router.dial_version(&self.key.agent) == self.dial_version
+            && dialer.dial_version(&self.key.agent) == self.dial_version
     }
 
     /// Returns its agent, and the version of its dial.
@@ -72,13 +71,13 @@ impl Connection {
     }
 
     /// Lets it count for the site of `request`. Returns `false` if that site has used up its share.
-    pub(super) fn move_to_site(&self, router: &Router, request: &DialRequest) -> bool {
+    pub(super) fn move_to_site(&self, dialer: &EdgeDialer, request: &DialRequest) -> bool {
         let movable = self.movable.as_ref();
-        movable.is_none_or(|stream| router.move_to_site(stream, &self.route, request))
+        movable.is_none_or(|stream| dialer.move_to_site(stream, &self.route, request))
     }
 
     /// Like [`Self::is_usable`], but ignores unrelated reloads, because a new connection needs a new login.
-    fn keeps_login(&self, router: &Router) -> bool {
+    fn keeps_login(&self, dialer: &EdgeDialer) -> bool {
         let key = PoolKey::clone(&self.key);
         let dial = DialRequest::of_actor(
             key.agent,
@@ -88,7 +87,7 @@ impl Connection {
             Duration::ZERO,
             self.dialled_by,
         );
-        !self.sender.is_closed() && router.is_still_valid(&dial, self.dial_version)
+        !self.sender.is_closed() && dialer.is_still_valid(&dial, self.dial_version)
     }
 }
 
@@ -103,7 +102,7 @@ impl ReservedConnections {
     }
 
     /// Returns the agent of a pattern through which the user has logged in.
-    pub(super) fn agent_for(&self, route: &Route, router: &Router) -> Option<AgentRef> {
+    pub(super) fn agent_for(&self, route: &Route, dialer: &EdgeDialer) -> Option<AgentRef> {
         let choice = route.backend.choice();
         if choice.only_agent().is_some() {
             return None;
@@ -111,7 +110,7 @@ impl ReservedConnections {
         // A reload may have changed the pattern, or a main agent has returned.
         let is_covered = |agent: &AgentRef| {
             let target = IpProtocol::Tcp.to(&route.backend.target);
-            router.may_keep(choice, agent, &target, &route.actor)
+            dialer.may_keep(choice, agent, &target, &route.actor)
         };
         let connections = self.lock();
         let found = connections.iter().find(|reserved| {
@@ -119,7 +118,7 @@ impl ReservedConnections {
                 && reserved.key.target == route.backend.target
                 && reserved.key.actor == route.actor
                 && is_covered(&reserved.key.agent)
-                && reserved.keeps_login(router)
+                && reserved.keeps_login(dialer)
         });
         found.map(|reserved| reserved.key.agent.clone())
     }
@@ -248,16 +247,16 @@ impl Upstream {
                     // The target might close a pooled connection between two messages of the authentication.
                     None if authenticates => return None,
                     None => (
-                        self.idle.take(delivery, &self.router, is_repeatable)?,
+                        self.idle.take(delivery, &self.dialer, is_repeatable)?,
                         false,
                     ),
                 };
             let is_usable = if is_reserved {
-                connection.keeps_login(&self.router)
+                connection.keeps_login(&self.dialer)
             } else {
-                connection.is_usable(&self.router)
+                connection.is_usable(&self.dialer)
             };
-            let is_valid = is_usable && self.router.authorize(dial).await.is_ok();
+            let is_valid = is_usable && self.dialer.authorize(dial).await.is_ok();
             // `ready` fails if the connection is closed.
             if is_valid && connection.sender.ready().await.is_ok() {
                 return Some((connection, is_reserved));
@@ -325,11 +324,11 @@ impl Upstream {
             self.idle.put(connection);
         } else {
             // The connection becomes idle when both bodies are complete.
-            let (router, idle) = (self.router.clone(), self.idle.clone());
+            let (dialer, idle) = (self.dialer.clone(), self.idle.clone());
             self.executor.execute(async move {
                 let is_ready = connection.sender.ready().await.is_ok();
                 // An agent that is leaving also waits for idle connections.
-                if is_ready && router.dial_version(&connection.key.agent) == connection.dial_version
+                if is_ready && dialer.dial_version(&connection.key.agent) == connection.dial_version
                 {
                     idle.put(connection);
                 }
@@ -342,12 +341,12 @@ impl Upstream {
         let Delivery { key, dial, .. } = delivery;
         let opened = Instant::now();
         // Read before the dial, so that no change during it is missed.
-        let dial_version = self.router.dial_version(&key.agent);
+        let dial_version = self.dialer.dial_version(&key.agent);
         let transport = self
             .dial(delivery, &[b"http/1.1"], opened + dial.deadline)
             .await?;
-        let route = self.router.route_of(dial, stream_of(&transport));
-        let movable = self.router.movable(stream_of(&transport), &route);
+        let route = self.dialer.route_of(dial, stream_of(&transport));
+        let movable = self.dialer.movable(stream_of(&transport), &route);
         let is_single_use = stream_of(&transport).is_single_use();
         let meter = Arc::downgrade(stream_of(&transport).meter());
         let home = self.idle.shards.home_of(stream_of(&transport));

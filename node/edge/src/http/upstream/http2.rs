@@ -11,6 +11,7 @@ use mesh_proto::diagnosis::Diagnosis;
 use mesh_proto::name::AgentRef;
 use mesh_proto::refusal::Reason;
 use mesh_proto::wire::TraceContext;
+use mesh_proxy::edge::{DialVersion, EdgeDialer, FailedDial, StreamRoute};
 use parking_lot::MutexGuard;
 use tokio::sync::OnceCell;
 use tokio::time::Instant;
@@ -18,7 +19,6 @@ use tokio::time::Instant;
 use super::{
     Delivery, DeliveryError, Pool, RequestBody, Transport, Upstream, repetition, stream_of,
 };
-use crate::router::{DialVersion, FailedDial, Router, StreamRoute};
 
 /// A connection, or its dial. The pool has one handle, and each request has one until the head of its response.
 #[derive(Debug, Clone)]
@@ -43,7 +43,7 @@ struct DialledSender {
 }
 
 impl Http2Handle {
-    pub(super) fn is_usable(&self, router: &Router) -> bool {
+    pub(super) fn is_usable(&self, dialer: &EdgeDialer) -> bool {
         let is_open = |sender: &DialledSender| {
             !sender.is_single_use && !sender.route.is_silent() && !sender.requests.is_closed()
         };
@@ -51,7 +51,7 @@ impl Http2Handle {
             .dialled
             .get()
             .is_none_or(|dialled| dialled.as_ref().is_ok_and(is_open))
-            && router.dial_version(&self.0.agent) == self.0.dial_version
+            && dialer.dial_version(&self.0.agent) == self.0.dial_version
     }
 
     /// Returns its agent, and the version of its dial.
@@ -117,7 +117,7 @@ impl Upstream {
                 return Err(DeliveryError::Unreached(error, Box::new(request)));
             };
             // A new dial reports and records the refusal.
-            if is_reused && self.router.authorize(delivery.dial).await.is_err() {
+            if is_reused && self.dialer.authorize(delivery.dial).await.is_err() {
                 may_share = false;
                 continue;
             }
@@ -152,7 +152,7 @@ impl Upstream {
     fn new_handle(&self, delivery: &Delivery<'_>, waiting_max: usize) -> Http2Handle {
         let agent = delivery.key.agent.clone();
         Http2Handle(Arc::new(Http2Connection {
-            dial_version: self.router.dial_version(&agent),
+            dial_version: self.dialer.dial_version(&agent),
             agent,
             waiting_max,
             dialled: OnceCell::new(),
@@ -169,7 +169,7 @@ impl Upstream {
         let mut waiting_max = REQUESTS_MAX as usize;
         let age_max = key.age_max(hop_by_hop::is_repeatable(request));
         for handle in pool.shared(&key, age_max, now) {
-            if handle.has_room(request) && handle.is_usable(&self.router) {
+            if handle.has_room(request) && handle.is_usable(&self.dialer) {
                 return handle.clone();
             }
             waiting_max = handle
@@ -202,7 +202,7 @@ impl Upstream {
         {
             return Err(unsupported());
         }
-        let route = self.router.route_of(dial, stream_of(&transport));
+        let route = self.dialer.route_of(dial, stream_of(&transport));
         let is_single_use = stream_of(&transport).is_single_use();
         let idle = IdleTimer::new(self.notes.idle_limit(key), began.elapsed());
         let connected = Instant::now();

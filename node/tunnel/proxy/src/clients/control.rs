@@ -40,7 +40,6 @@ use mesh_proto::wire::members::CertificateWait;
 
 use self::error::HelloError;
 use super::check;
-use crate::acme::Acme;
 use crate::context::disconnect::DisconnectReason;
 use crate::context::environment::Environment;
 use crate::context::lifecycle::{Lifecycle, Phase};
@@ -50,6 +49,7 @@ use crate::directory::agent_connection::AgentConnection;
 use crate::directory::members::SharedMembership;
 use crate::directory::route_tables::RouteGuard;
 use crate::router::Router;
+use crate::site_certificates::SiteCertificates;
 
 const LOG_TARGET: &str = "node::proxy::control";
 
@@ -92,7 +92,7 @@ pub(crate) struct AgentServer {
     pub(crate) directory: Arc<AgentDirectory>,
     pub(crate) membership: Arc<SharedMembership>,
     pub(crate) router: Arc<Router>,
-    pub(crate) acme: Arc<Acme>,
+    pub(crate) certificates: Arc<dyn SiteCertificates>,
 }
 
 impl AgentServer {

@@ -14,16 +14,16 @@ use mesh_quic::random::Random;
 
 use super::metrics::ProxyMetrics;
 
-/// The [`crate::start::ProxyParts`] of a running proxy. Its only state is that of the attempts to connect to targets.
+/// The [`crate::start::ProxyAssembly`] of a running proxy. Its only state is that of the attempts to connect to targets.
 #[derive(Debug)]
-pub(crate) struct Environment {
-    pub(crate) network: Arc<dyn Network>,
-    pub(crate) clock: WallClock,
-    pub(crate) random: Random,
+pub struct Environment {
+    pub network: Arc<dyn Network>,
+    pub clock: WallClock,
+    pub random: Random,
     pub(crate) attempts: AttemptLimits,
     pub(crate) hooks: Hooks,
-    pub(crate) metrics: Arc<ProxyMetrics>,
-    pub(crate) node_metrics: NodeMetrics,
+    pub metrics: Arc<ProxyMetrics>,
+    pub node_metrics: NodeMetrics,
 }
 
 impl Environment {

@@ -45,7 +45,8 @@ impl Phase {
     }
 
     /// Whether the proxy has announced its drain.
-    pub(crate) fn is_leaving(self) -> bool {
+    #[doc(hidden)]
+    pub fn is_leaving(self) -> bool {
         matches!(self, Self::Notice | Self::Draining)
     }
 }
@@ -71,15 +72,15 @@ pub enum Closure {
 
 /// The current phase and its transitions.
 #[derive(Debug)]
-pub(crate) struct Lifecycle {
-    pub(crate) started: Instant,
+pub struct Lifecycle {
+    pub started: Instant,
     /// Cancelled at the end of a drain, to cut all remaining work.
-    pub(crate) cut: CancellationToken,
+    pub cut: CancellationToken,
     /// Cancelled when UDP flows would delay the next process of the only proxy.
     pub(crate) cut_flows: CancellationToken,
-    pub(crate) gate: Arc<DrainGate>,
+    pub gate: Arc<DrainGate>,
     /// Each round of the only proxy's drain closes the connections to targets that are idle, or become so.
-    pub(crate) drain_rounds: Changes,
+    pub drain_rounds: Changes,
     /// The phase has become [`Phase::Draining`]. Unlike `phase`, this wakes the agents' connections in a fixed order.
     pub(crate) drain_begun: Changes,
     phase: watch::Sender<Phase>,
@@ -111,7 +112,7 @@ impl Lifecycle {
         }
     }
 
-    pub(crate) fn phase(&self) -> Phase {
+    pub fn phase(&self) -> Phase {
         *self.phase.borrow()
     }
 
@@ -127,20 +128,20 @@ impl Lifecycle {
     }
 
     /// Completes when the phase satisfies `condition`.
-    pub(crate) async fn wait_for(&self, condition: impl Fn(Phase) -> bool) {
+    pub async fn wait_for(&self, condition: impl Fn(Phase) -> bool) {
         // Cannot fail: `self` owns the sender.
         let _ = self.phases().wait_for(|phase| condition(*phase)).await;
     }
 
     /// Completes when a notice begins. A current one does not count.
-    pub(crate) async fn next_notice(&self) {
+    pub async fn next_notice(&self) {
         self.wait_for(|phase| !phase.is_leaving()).await;
         self.wait_for(Phase::is_leaving).await;
     }
 
     /// Makes each drain wait for the response that an HTTP/1 connection has when the notice begins. A slow client still
     /// reads it after its stream has ended.
-    pub(crate) async fn count_responses(&self, connection: &ConnectionState) -> Infallible {
+    pub async fn count_responses(&self, connection: &ConnectionState) -> Infallible {
         loop {
             self.next_notice().await;
             let (_work, request) = (self.gate.continued(), connection.requests());
@@ -237,7 +238,7 @@ impl Lifecycle {
 
     /// Returns the `cut` of the access log for a connection that ends now, if the proxy's shutdown ends it. A drain
     /// ends UDP flows from its start, and the others at its end.
-    pub(crate) fn cut_cause(&self, protocol: IpProtocol) -> Option<&'static str> {
+    pub fn cut_cause(&self, protocol: IpProtocol) -> Option<&'static str> {
         let is_drained_flow = protocol == IpProtocol::Udp && self.phase() == Phase::Draining;
         (is_drained_flow || self.cut.is_cancelled()).then_some(StreamError::LOST)
     }

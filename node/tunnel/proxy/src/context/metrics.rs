@@ -40,7 +40,7 @@ const ABANDONED: &str = "abandoned";
 
 /// How the wait of a client for its response has ended.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum RequestEnd {
+pub enum RequestEnd {
     /// With the head of a response that has this status.
     Status(u16),
     /// The client has left before that.
@@ -79,7 +79,7 @@ pub struct ProxyMetrics {
     requests: IntCounterVec,
     http2_resets: IntCounterVec,
     /// From an HTTP request to the head of its response.
-    pub(crate) request_duration: Histogram,
+    pub request_duration: Histogram,
     ingress_connections: IntGaugeVec,
     ingress_connections_max: IntGaugeVec,
     pub(crate) displaced: IntCounter,
@@ -94,7 +94,7 @@ pub struct ProxyMetrics {
     sites: SiteMetrics,
     pub(crate) site_health: HealthMetrics,
     pub(crate) port_health: HealthMetrics,
-    pub(crate) traffic: Arc<TrafficLedger>,
+    pub traffic: Arc<TrafficLedger>,
     pub(crate) mesh: MeshMetrics,
     /// Rejected gossip packets.
     pub gossip_refused: IntCounter,
@@ -294,7 +294,7 @@ impl ProxyMetrics {
     }
 
     /// Counts an HTTP request of an ingress of this kind.
-    pub(crate) fn http_request(&self, kind: &str, end: RequestEnd) {
+    pub fn http_request(&self, kind: &str, end: RequestEnd) {
         let RequestEnd::Status(status) = end else {
             return self.requests.with_label_values(&[kind, ABANDONED]).inc();
         };
@@ -306,7 +306,7 @@ impl ProxyMetrics {
         self.requests.with_label_values(&[kind, code]).inc();
     }
 
-    pub(crate) fn http2_reset(&self, part: Malformed) {
+    pub fn http2_reset(&self, part: Malformed) {
         self.http2_resets.with_label_values(&[part.as_str()]).inc();
     }
 

@@ -4,7 +4,7 @@ use governor::{Quota, RateLimiter};
 use tokio::time::Instant;
 
 #[derive(Debug, Clone, Default)]
-pub(crate) struct TokioClock;
+pub struct TokioClock;
 
 impl governor::clock::Clock for TokioClock {
     type Instant = std::time::Instant;
@@ -14,13 +14,13 @@ impl governor::clock::Clock for TokioClock {
     }
 }
 
-pub(crate) type Limiter = RateLimiter<
+pub type Limiter = RateLimiter<
     governor::state::NotKeyed,
     governor::state::InMemoryState,
     TokioClock,
     governor::middleware::NoOpMiddleware<std::time::Instant>,
 >;
 
-pub(crate) fn limiter(quota: Quota) -> Limiter {
+pub fn limiter(quota: Quota) -> Limiter {
     RateLimiter::direct_with_clock(quota, TokioClock)
 }

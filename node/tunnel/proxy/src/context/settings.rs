@@ -1,6 +1,6 @@
 //! The settings of a running proxy, which reloads replace.
 
-mod access_changes;
+pub(crate) mod access_changes;
 mod default_access;
 
 use std::sync::Arc;
@@ -33,8 +33,8 @@ use self::default_access::DefaultAccess;
 /// The current config, and the policy and trust that follow from it.
 #[derive(Debug)]
 pub struct ProxySettings {
-    pub(crate) name: NodeName,
-    pub(crate) cluster: Cluster,
+    pub name: NodeName,
+    pub cluster: Cluster,
     pub(crate) trust: Arc<Trust>,
     pub last_reload: LastReload,
     pub(crate) default_access: DefaultAccess,
@@ -43,11 +43,11 @@ pub struct ProxySettings {
     /// Cancelled when a starting proxy has the deny lists of its peers, or has waited `proxy.join_deadline` for them.
     /// Agents and clients with a certificate or a ticket wait for it, because not all arrive through a load balancer
     /// that checks `/readyz`.
-    pub(crate) has_peer_denials: CancellationToken,
+    pub has_peer_denials: CancellationToken,
     pub renewals: RenewalHistory,
     /// The changes of `proxy.allow`.
     pub(crate) allow_changes: Changes,
-    pub(crate) access_changes: AccessChanges,
+    pub access_changes: AccessChanges,
     pub(crate) config: Arc<Live<ProxySpec>>,
     /// The last accepted config, also with the keys that wait for a restart. A follower combines it with each snapshot.
     pub(crate) written: Live<ProxySpec>,
@@ -110,7 +110,7 @@ impl ProxySettings {
     }
 
     /// The current policy.
-    pub(crate) fn policy(&self) -> Arc<Policy> {
+    pub fn policy(&self) -> Arc<Policy> {
         self.policy.now()
     }
 
@@ -124,12 +124,12 @@ impl ProxySettings {
     }
 
     /// Subscribes to changes of the config.
-    pub(crate) fn changes(&self) -> Watcher {
+    pub fn changes(&self) -> Watcher {
         self.config.changes()
     }
 
     /// A number that increases with each change of the config, the policy or the trust.
-    pub(crate) fn version(&self) -> u64 {
+    pub fn version(&self) -> u64 {
         self.config.version() + self.policy.version() + self.trust.version()
     }
 
@@ -235,7 +235,7 @@ impl ProxySettings {
     }
 
     /// Like [`Self::check_connection`], for a certificate.
-    pub(crate) fn check_certificate(&self, certificate: &CertificateDer<'_>) -> Result<(), String> {
+    pub fn check_certificate(&self, certificate: &CertificateDer<'_>) -> Result<(), String> {
         denied::check_certificate(&self.config(), certificate)
     }
 

@@ -83,11 +83,11 @@ pub(crate) struct AnnouncedLists {
 /// The reports belong to the connection: a new link to the same peer starts without them. The access
 /// summary and the snapshot report are set through [`PeerLinks`], which notifies the tasks that watch them.
 #[derive(Debug)]
-pub(crate) struct PeerLink {
+pub struct PeerLink {
     /// The peer, as its certificate names it.
-    pub(crate) name: NodeName,
+    pub name: NodeName,
     /// The epoch of the peer at the other end.
-    pub(crate) epoch: u64,
+    pub epoch: u64,
     pub(crate) connection: TrackedConnection,
     pub(crate) since: Instant,
     pub(crate) silent_agents: SilentAgents,

@@ -14,7 +14,6 @@ use mesh_proto::target::{DialTarget, IpProtocol};
 use tokio::time::Instant;
 
 use super::gauges;
-use crate::acme::{Acme, CertificateState};
 use crate::context::environment::Environment;
 use crate::context::lifecycle::{Lifecycle, Phase};
 use crate::context::metrics::outcomes::{History, Sample, Tally};
@@ -22,6 +21,7 @@ use crate::context::settings::ProxySettings;
 use crate::directory::AgentDirectory;
 use crate::ingress::RunningPort;
 use crate::router::{Condition, Destination, Router};
+use crate::site_certificates::{CertificateState, SiteCertificates};
 
 /// The time between samples. A site must also lack agents for this long, so that a restart is not a problem.
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -150,7 +150,7 @@ pub(crate) struct SiteMonitor {
     pub(crate) directory: Arc<AgentDirectory>,
     pub(crate) router: Arc<Router>,
     pub(crate) env: Arc<Environment>,
-    pub(crate) acme: Arc<Acme>,
+    pub(crate) certificates: Arc<dyn SiteCertificates>,
     pub(crate) running_ports: Arc<Live<Vec<RunningPort>>>,
     /// The latest sample, ordered by label.
     pub(crate) sites: Arc<Live<Vec<SiteHealth>>>,
@@ -212,7 +212,9 @@ impl SiteMonitor {
             let counts_unsupported = site.target_http2 && !site.clients_choose_tls_name();
             let sample = outcomes.map(|it| it.take(site.is_templated(), counts_unsupported));
             sites.push(SiteHealth {
-                certificate: self.acme.state_of(&site.name, self.env.clock.unix_time()),
+                certificate: self
+                    .certificates
+                    .state_of(&site.name, self.env.clock.unix_time()),
                 mistake: mistake.clone(),
                 ..record.add(
                     key.clone(),

@@ -24,7 +24,7 @@ const PORTION_BYTES_MAX: u64 = 64 << 10;
 
 /// The limit of one ingress.
 #[derive(Debug, Default)]
-pub(super) struct BandwidthLimit {
+pub struct BandwidthLimit {
     reads: Arc<TransferSchedule>,
     writes: Arc<TransferSchedule>,
 }
@@ -40,7 +40,7 @@ impl BandwidthLimit {
     }
 
     /// Returns the socket unchanged if there is no limit.
-    pub(super) fn apply(&self, socket: Box<dyn Socket>) -> Box<dyn Socket> {
+    pub fn apply(&self, socket: Box<dyn Socket>) -> Box<dyn Socket> {
         if self.reads.rate().is_none() {
             return socket;
         }

@@ -37,7 +37,7 @@ static EXTRA_MAX: LazyLock<usize> = LazyLock::new(|| {
 #[error(
     "the ingress is nearly full, and its remaining connections are kept for other sites and targets; check whether this one hangs, or raise connections_max"
 )]
-pub(super) struct IngressFull;
+pub struct IngressFull;
 
 /// The open connections of an ingress.
 #[derive(Debug, Default)]
@@ -67,7 +67,7 @@ impl Default for FullWarnings {
 
 /// Counts a connection until it is dropped.
 #[derive(Debug)]
-pub(super) struct ConnectionPermit {
+pub struct ConnectionPermit {
     pub(super) ingress: Arc<Ingress>,
     /// Set if the ingress listens on all addresses. It is boxed, because a connection's task holds several copies of
     /// the permit.
@@ -162,7 +162,7 @@ impl Ingress {
     }
 
     /// Whether less than a tenth of the connections is free.
-    pub(super) fn is_nearly_full(&self) -> bool {
+    pub fn is_nearly_full(&self) -> bool {
         let max = self.connections_max();
         self.capacity.open.load(Ordering::Acquire) > max - max / 10
     }
@@ -173,7 +173,7 @@ impl Ingress {
     }
 
     /// Completes when the ingress has become nearly full.
-    pub(super) async fn nearly_full(&self) {
+    pub async fn nearly_full(&self) {
         let mut changes = self.capacity.became_nearly_full.watch();
         while !self.was_nearly_full() {
             changes.changed().await;
@@ -181,7 +181,7 @@ impl Ingress {
     }
 
     /// Counts a connection as used by `application` until the slot is dropped.
-    pub(super) async fn take_slot(
+    pub async fn take_slot(
         &self,
         application: Application,
         client: Option<IpAddr>,
@@ -238,7 +238,7 @@ impl IngressSettings {
 
 impl ConnectionPermit {
     /// Returns the address at which the ingress has accepted the connection. A PROXY header does not change it.
-    pub(super) fn local(&self) -> SocketAddr {
+    pub fn local(&self) -> SocketAddr {
         let bound = self.ingress.address.ip();
         let ip = self.local_ip.as_deref().copied().unwrap_or(bound);
         SocketAddr::new(ip, self.local_port)
@@ -310,11 +310,11 @@ impl Drop for ConnectionPermit {
 
 /// The sites for which a connection counts. Concurrent HTTP/2 requests to one site share a slot.
 #[derive(Debug, Default)]
-pub(super) struct ConnectionSlots(Mutex<Vec<(Application, Weak<Slot>)>>);
+pub struct ConnectionSlots(Mutex<Vec<(Application, Weak<Slot>)>>);
 
 impl ConnectionSlots {
     /// Returns the application of the current HTTP/1 request.
-    pub(super) fn application(&self) -> ApplicationId {
+    pub fn application(&self) -> ApplicationId {
         self.0
             .lock()
             .last()
@@ -322,7 +322,7 @@ impl ConnectionSlots {
             .unwrap_or_default()
     }
 
-    pub(super) fn get(&self, application: ApplicationId) -> Option<Arc<Slot>> {
+    pub fn get(&self, application: ApplicationId) -> Option<Arc<Slot>> {
         let mut slots = self.0.lock();
         slots.retain(|(_, slot)| slot.strong_count() > 0);
         slots
@@ -339,7 +339,7 @@ impl ConnectionSlots {
         }
     }
 
-    pub(super) fn insert(&self, application: Application, slot: Slot) -> Arc<Slot> {
+    pub fn insert(&self, application: Application, slot: Slot) -> Arc<Slot> {
         let slot = Arc::new(slot);
         self.0.lock().push((application, Arc::downgrade(&slot)));
         slot

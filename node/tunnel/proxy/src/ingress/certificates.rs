@@ -3,13 +3,16 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use mesh_config::IngressCertificate;
+use mesh_config::IngressConfig;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 
-use super::client_hello::server_name;
-use crate::acme;
-use crate::acme::Acme;
+use crate::site_certificates::SiteCertificates;
+
+/// Returns the server name in lower case and without a final dot.
+pub fn server_name<'a>(hello: &'a ClientHello<'_>) -> Option<&'a str> {
+    hello.server_name().map(|name| name.trim_end_matches('.'))
+}
 
 /// Prefers an exact name to a wildcard, and then the order of the config.
 #[derive(Debug, Default)]
@@ -17,21 +20,21 @@ pub(super) struct CertificateResolver {
     /// The keys are the DNS names of the certificates, in lower case.
     by_name: BTreeMap<String, Vec<Arc<CertifiedKey>>>,
     /// The certificates for sites that `by_name` does not cover.
-    acme: Option<Arc<Acme>>,
+    acme: Option<Arc<dyn SiteCertificates>>,
     /// The certificate for all other names.
     first: Option<Arc<CertifiedKey>>,
 }
 
 impl CertificateResolver {
     pub(super) fn new(
-        certificates: &[Arc<IngressCertificate>],
-        acme: Option<Arc<Acme>>,
+        config: &IngressConfig,
+        ordered: &Arc<dyn SiteCertificates>,
     ) -> anyhow::Result<Self> {
         let mut resolver = Self {
-            acme,
+            acme: config.acme.as_ref().map(|_| ordered.clone()),
             ..Self::default()
         };
-        for certificate in certificates {
+        for certificate in &config.certificates {
             let certified = certificate.certified()?;
             for name in certificate.names() {
                 resolver
@@ -43,7 +46,7 @@ impl CertificateResolver {
             resolver.first.get_or_insert(certified);
         }
         if resolver.first.is_none() {
-            resolver.first = Some(Arc::new(acme::placeholder()?));
+            resolver.first = Some(Arc::new(ordered.placeholder()?));
         }
         Ok(resolver)
     }

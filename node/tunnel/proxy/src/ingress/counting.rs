@@ -21,7 +21,7 @@ impl Ingress {
     }
 
     /// Counts a connection or a flow that needs one dial.
-    pub(super) fn count(&self, kind: &str, site: Option<&str>, refused: Option<Reason>) {
+    pub fn count(&self, kind: &str, site: Option<&str>, refused: Option<Reason>) {
         let metrics = &self.context.env.metrics;
         metrics.ingress_dial(kind, refused);
         if refused.is_some() {

@@ -25,7 +25,7 @@ use tokio::time::Instant;
 
 use super::revocation::{AdmittedClient, CurrentStream, INGRESS_REMOVED};
 use super::tls::{ClientTls, ONLY_USERS, has_client_left};
-use super::{ConnectionPermit, Ingress, IngressError, ServeConnection, shards, tcp};
+use super::{ConnectionPermit, Ingress, ServeConnection, shards, tcp};
 use crate::access_log::logins::{LoginLog, RefusedLogin, Secret};
 use crate::router::stream::Stream;
 
@@ -46,25 +46,6 @@ pub(super) struct Server {
 
 impl ServeConnection for Server {
     const ALPN: &[&[u8]] = &[b"http/1.1"];
-
-    fn new(ingress: Arc<Ingress>) -> Result<Self, IngressError> {
-        let is_socks = matches!(
-            ingress.settings().config.protocol,
-            IngressProtocol::Socks5(_)
-        );
-        let (protocol, kind) = if is_socks {
-            (GatewayProtocol::Socks5, "socks5")
-        } else {
-            (GatewayProtocol::Connect, "connect")
-        };
-        Ok(Self {
-            ingress,
-            protocol,
-            kind,
-            refusals: Mutex::default(),
-            refused_logins: LoginLog::new(kind),
-        })
-    }
 
     async fn serve(self: Arc<Self>, socket: Box<dyn Socket>, permit: ConnectionPermit) {
         let (ingress, peer) = (&self.ingress, socket.peer_addr());
@@ -100,6 +81,25 @@ impl ServeConnection for Server {
 }
 
 impl Server {
+    pub(super) fn new(ingress: Arc<Ingress>) -> Self {
+        let is_socks = matches!(
+            ingress.settings().config.protocol,
+            IngressProtocol::Socks5(_)
+        );
+        let (protocol, kind) = if is_socks {
+            (GatewayProtocol::Socks5, "socks5")
+        } else {
+            (GatewayProtocol::Connect, "connect")
+        };
+        Self {
+            ingress,
+            protocol,
+            kind,
+            refusals: Mutex::default(),
+            refused_logins: LoginLog::new(kind),
+        }
+    }
+
     fn report(&self, peer: Option<SocketAddr>, error: &GatewayError) {
         self.ingress.count(self.kind, None, Some(error.reason()));
         let is_wrong = matches!(error, GatewayError::Credentials(_));
@@ -201,7 +201,7 @@ impl GatewayClient {
             }
             ingress.readmit(&client)
         });
-        self.stream.check(&ingress.context.router, admitted)
+        self.stream.check(&ingress.context, admitted)
     }
 }
 

@@ -20,7 +20,7 @@ pub(super) fn link(running: &[Arc<Ingress>], specs: &[IngressConfig]) {
 
 impl Ingress {
     /// Returns the ingress to which this one redirects, and its current settings.
-    pub(super) fn https(&self) -> Option<(Arc<Self>, Arc<IngressSettings>)> {
+    pub fn https(&self) -> Option<(Arc<Self>, Arc<IngressSettings>)> {
         let https = self.https.now().upgrade()?;
         let settings = https.settings();
         // A reload replaces the settings before the link, and leaves that of a removed ingress.
@@ -31,10 +31,7 @@ impl Ingress {
     }
 
     /// Like [`Self::https`], if that ingress trusts `peer` too. Otherwise its rules would see the proxy as the client.
-    pub(super) fn https_for(
-        &self,
-        peer: Option<IpAddr>,
-    ) -> Option<(Arc<Self>, Arc<IngressSettings>)> {
+    pub fn https_for(&self, peer: Option<IpAddr>) -> Option<(Arc<Self>, Arc<IngressSettings>)> {
         let peer = peer?.to_canonical();
         let trusts = |settings: &IngressSettings| {
             let networks = settings.config.trusted_proxies();

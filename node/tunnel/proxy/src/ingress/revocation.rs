@@ -1,57 +1,41 @@
-//! Checks the clients of open connections and requests against the current rules of their ingress and site.
+//! Checks the clients of open connections and requests against the current rules of their ingress.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Weak};
 
 use mesh_config::secret::Digest;
-use mesh_config::{
-    AliasRule, Backend, IngressAuth, IngressProtocol, RefusedAddress, Site, listens_at,
-};
+use mesh_config::{AliasRule, Backend, IngressAuth, IngressProtocol, RefusedAddress, listens_at};
 use mesh_io::tasks::or_pending;
 use mesh_link::final_end;
 use mesh_proto::actor::Actor;
-use mesh_proto::name::AgentRef;
 use mesh_proto::principal::Principal;
-use mesh_proto::target::Target;
 use parking_lot::Mutex;
 
 use super::tls::{ClientTls, ONLY_USERS};
-use super::{Ingress, IngressSettings};
+use super::{Ingress, IngressContext, IngressSettings};
 use crate::router::stream::Stream;
 use crate::router::stream::open::OpenStream;
 use crate::router::{Readmission, Router};
 
 pub(super) const INGRESS_REMOVED: &str = "the ingress was removed";
-pub(super) const SITE_REMOVED: &str = "the ingress no longer serves the site";
 
 /// What a client has proved when it was admitted.
 #[derive(Clone, Copy, Default)]
-pub(super) struct AdmittedClient<'a> {
-    pub(super) address: Option<IpAddr>,
-    pub(super) tls: Option<&'a ClientTls>,
-    pub(super) token: Option<Digest>,
+pub struct AdmittedClient<'a> {
+    pub address: Option<IpAddr>,
+    pub tls: Option<&'a ClientTls>,
+    pub token: Option<Digest>,
     /// The holder of a ticket.
-    pub(super) person: Option<&'a Actor>,
+    pub person: Option<&'a Actor>,
     /// A login service decides about the request. It is not queried again.
-    pub(super) has_login: bool,
+    pub has_login: bool,
     /// It needs no credentials at a site with `open_preflight`.
-    pub(super) is_preflight: bool,
-}
-
-/// The use of a site by an open request or a passthrough connection.
-pub(super) struct SiteVisit<'a> {
-    /// That of the site that has admitted the client.
-    pub(super) label: &'a str,
-    pub(super) is_http_target: bool,
-    pub(super) host: &'a str,
-    pub(super) path: &'a str,
-    /// `None` until an agent is chosen.
-    pub(super) destination: Option<(&'a AgentRef, &'a Target)>,
+    pub is_preflight: bool,
 }
 
 /// The stream that a connection has dialled last, while it is open.
 #[derive(Default)]
-pub(super) struct CurrentStream(Mutex<Weak<OpenStream>>);
+pub struct CurrentStream(Mutex<Weak<OpenStream>>);
 
 impl CurrentStream {
     pub(super) fn set(&self, router: &Router, stream: &Stream) {
@@ -59,14 +43,14 @@ impl CurrentStream {
         *self.0.lock() = open.as_ref().map(Arc::downgrade).unwrap_or_default();
     }
 
-    pub(super) fn get(&self) -> Option<Arc<OpenStream>> {
+    pub fn get(&self) -> Option<Arc<OpenStream>> {
         self.0.lock().upgrade()
     }
 
     /// Checks the stream's dial for a client that was `admitted` again, and reports the stream if either has failed.
-    pub(super) fn check(
+    pub fn check(
         &self,
-        router: &Router,
+        context: &IngressContext,
         admitted: Result<Readmission, String>,
     ) -> Result<(), String> {
         let Some(stream) = self.get() else {
@@ -74,7 +58,11 @@ impl CurrentStream {
         };
         admitted
             .and_then(|client| {
-                router.check_readmitted(stream.request.clone(), stream.direct_peer(), client)
+                context.router.revoker.check_readmitted(
+                    stream.request.clone(),
+                    stream.direct_peer(),
+                    client,
+                )
             })
             .inspect_err(|why| stream.report_revoked(why))
     }
@@ -83,7 +71,7 @@ impl CurrentStream {
 impl Ingress {
     /// Returns the ingress whose rules apply to a connection that this one has accepted at `local`. That is another one
     /// if a reload has changed `listen`, and the new value still includes `local`.
-    pub(super) fn current(self: &Arc<Self>, local: SocketAddr) -> Result<Arc<Self>, String> {
+    pub fn current(self: &Arc<Self>, local: SocketAddr) -> Result<Arc<Self>, String> {
         if !self.removed.is_cancelled() {
             return Ok(self.clone());
         }
@@ -102,7 +90,7 @@ impl Ingress {
 
     /// Completes with the reason when `check` fails, now or after a reload, or when the client's certificate is denied or
     /// past its final end.
-    pub(super) async fn revoked(
+    pub async fn revoked(
         &self,
         client: &ClientTls,
         check: impl Fn() -> Result<(), String>,
@@ -123,56 +111,13 @@ impl Ingress {
     }
 
     /// Returns the principal that the client would have now, or why this ingress would refuse it.
-    pub(super) fn readmit(&self, client: &AdmittedClient<'_>) -> Result<Readmission, String> {
+    pub fn readmit(&self, client: &AdmittedClient<'_>) -> Result<Readmission, String> {
         let settings = self.settings_for(client)?;
         let actor = self.identify(&settings, &settings.config.auth, client)?;
         Ok(Readmission {
             actor,
             backend: None,
             aliases: AliasRule::Allow,
-        })
-    }
-
-    /// Like [`Self::readmit`], at a site.
-    pub(super) fn readmit_at_site(
-        &self,
-        client: &AdmittedClient<'_>,
-        visit: &SiteVisit<'_>,
-    ) -> Result<Readmission, String> {
-        let settings = self.settings_for(client)?;
-        let found = settings.sites.lookup(visit.host).ok_or(SITE_REMOVED)?;
-        let site = found.for_path(visit.path).ok_or(SITE_REMOVED)?;
-        let actor = self.check_site(&settings, site, client)?;
-        let is_destination = |backend: &Backend| {
-            visit.destination.is_some_and(|(agent, target)| {
-                backend.target == *target
-                    && backend
-                        .choice()
-                        .includes(agent, self.context.router.cluster())
-            })
-        };
-        if site.may_bypass_site(&found) {
-            return Err(SITE_REMOVED.to_owned());
-        }
-        let backend = if visit.is_http_target {
-            site.http_backend(&found)
-        } else {
-            site.backend(&found)
-        };
-        if site.label == visit.label || backend.as_ref().is_some_and(is_destination) {
-            return Ok(Readmission {
-                actor,
-                backend,
-                aliases: site.alias_rule(&found),
-            });
-        }
-        // The URL now leads to another application, whose rules cannot permit the use of the first one.
-        let first = settings.sites.iter().find(|site| site.label == visit.label);
-        let first = first.ok_or(SITE_REMOVED)?;
-        Ok(Readmission {
-            actor: self.check_site(&settings, first, client)?,
-            backend: None,
-            aliases: first.alias_rule(&found),
         })
     }
 
@@ -189,7 +134,7 @@ impl Ingress {
     }
 
     /// Returns the current settings, if the ingress still exists and admits the client's address.
-    pub(super) fn settings_for(
+    pub fn settings_for(
         &self,
         client: &AdmittedClient<'_>,
     ) -> Result<Arc<IngressSettings>, String> {
@@ -213,28 +158,7 @@ impl Ingress {
         (offset < config.port_count).then(|| ports.backend(offset))
     }
 
-    fn check_site(
-        &self,
-        settings: &IngressSettings,
-        site: &Site,
-        client: &AdmittedClient<'_>,
-    ) -> Result<Actor, String> {
-        let config = &settings.config;
-        let is_served = config.serves(site) || config.serves_http_target(site);
-        if !is_served || site.redirect().is_some() {
-            return Err(SITE_REMOVED.to_owned());
-        }
-        site.check_client(client.address)
-            .map_err(describe_refusal)?;
-        let actor = if client.is_preflight && site.open_preflight {
-            self.actor(None)
-        } else {
-            self.identify(settings, site.auth_at(config), client)?
-        };
-        Ok(actor.choosing_target(site.lets_client_choose()))
-    }
-
-    fn identify(
+    pub fn identify(
         &self,
         settings: &IngressSettings,
         auth: &IngressAuth,
@@ -275,6 +199,6 @@ impl Ingress {
     }
 }
 
-pub(super) fn describe_refusal(why: RefusedAddress) -> String {
+pub fn describe_refusal(why: RefusedAddress) -> String {
     format!("the client's address is {why}")
 }

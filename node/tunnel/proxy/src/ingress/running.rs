@@ -2,9 +2,9 @@
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, Weak};
 
-use mesh_config::{IngressConfig, IngressProtocol, ListenRange, PortSpec, ProxySpec, Site};
+use mesh_config::{IngressConfig, ListenRange, PortSpec, ProxySpec, Site};
 use mesh_io::live::Live;
 use mesh_io::net::BoxFuture;
 use mesh_io::tasks::Tasks;
@@ -22,7 +22,7 @@ use tokio_util::sync::CancellationToken;
 use super::bandwidth::BandwidthLimit;
 use super::capacity::Capacity;
 use super::ports::{BindError, Binding, BoundPorts, VacatedPorts};
-use super::tls_context::{ServerContext, TargetConfigs};
+use super::tls_context::ServerContext;
 use super::visitors::Visitors;
 use super::{
     Ingress, IngressContext, IngressError, IngressSettings, ServeConnection, https, open_files,
@@ -30,6 +30,7 @@ use super::{
 };
 use crate::context::lifecycle::Phase;
 use crate::context::metrics::outcomes::OutcomeCounters;
+use crate::edge::Edge;
 use crate::listen::websocket::port::may_conflict;
 
 /// The number of ingresses that report the expiry of their certificate even if an earlier one has the same. Each
@@ -40,13 +41,12 @@ const REPEATED_EXPIRIES_MAX: usize = 256;
 #[derive(Debug)]
 pub(crate) struct Ingresses {
     context: Arc<IngressContext>,
+    edge: Arc<dyn Edge>,
     runtime: Handle,
     /// One task for each ingress. Removed ingresses keep theirs until their connections have ended.
     pub(crate) tasks: Tasks,
     /// In the order of the config.
     running: Vec<Arc<Ingress>>,
-    /// The TLS config for targets of the ingresses without `upstream_ca`.
-    pub(crate) system_tls: Arc<OnceLock<Arc<ClientConfig>>>,
     /// The bound addresses of `running`.
     pub(crate) addresses: Arc<Live<Vec<ListenRange>>>,
     /// Those of the kinds `tcp` and `udp`.
@@ -63,7 +63,7 @@ pub(crate) struct RunningPort {
 
 impl Ingresses {
     /// Creates an empty set. Ingresses will be served on `runtime`.
-    pub(crate) fn new(context: IngressContext, runtime: Handle) -> Self {
+    pub(crate) fn new(context: IngressContext, edge: Arc<dyn Edge>, runtime: Handle) -> Self {
         let context = Arc::new(context);
         context
             .router
@@ -72,12 +72,12 @@ impl Ingresses {
             .set(Arc::<IngressContext>::downgrade(&context));
         Self {
             context,
+            edge,
             addresses: Arc::new(Live::new(Vec::new())),
             ports: Arc::new(Live::new(Vec::new())),
             runtime,
             tasks: Tasks::new("ingress"),
             running: Vec::new(),
-            system_tls: Arc::default(),
         }
     }
 
@@ -119,7 +119,7 @@ impl Ingresses {
         let port_count = ingresses.iter().map(|it| usize::from(it.port_count)).sum();
         let clock = &self.context.env.clock;
         let server_tls = ServerContext::new(ingresses, &config.sites, &config.common, clock)?;
-        let mut target_configs = TargetConfigs::new(&self.system_tls, clock);
+        let mut at_edge = self.edge.preparer();
         let mut prepared = Vec::new();
         for (index, (ingress, same)) in ingresses.iter().zip(same).enumerate() {
             // A reload keeps the previous value of `state_dir`, and the settings of a program are not validated.
@@ -136,19 +136,9 @@ impl Ingresses {
                     why: why.into(),
                 });
             }
-            let target_tls = match ingress.protocol {
-                IngressProtocol::Tcp(_) | IngressProtocol::Udp(_) => None,
-                IngressProtocol::Http | IngressProtocol::Sites { .. } => {
-                    let address = ingress.listen;
-                    let config = target_configs.get(ingress.kind_keys.upstream_ca.as_ref());
-                    Some(config.map_err(|why| IngressError::Tls { address, why })?)
-                }
-                IngressProtocol::Socks5(_) | IngressProtocol::Connect(_) => None,
-            };
-            prepared.push(super::prepare(&ConfigEntry {
+            let entry = ConfigEntry {
                 context: &self.context,
                 server_tls: server_tls.as_ref(),
-                target_tls,
                 index,
                 port_count,
                 config: ingress,
@@ -156,7 +146,8 @@ impl Ingresses {
                 running: same,
                 vacated: &vacated,
                 vacates_node_port,
-            })?);
+            };
+            prepared.push(super::prepare(&entry, &mut at_edge)?);
         }
         Ok(PreparedIngresses {
             ingresses: prepared,
@@ -236,7 +227,7 @@ impl Ingresses {
         let settings: Vec<_> = self.running.iter().map(|it| it.settings()).collect();
         let configs = settings.iter().map(|settings| &settings.config);
         let configs = configs.zip(self.running.iter().map(|it| &it.anonymous));
-        self.context.acme.configure(configs, config);
+        self.edge.configure(&configs.collect::<Vec<_>>(), config);
         let addresses = self.running.iter().map(|ingress| ingress.name).collect();
         self.addresses.replace(addresses);
         let ports = self.running.iter().filter_map(|ingress| ingress.as_port());
@@ -261,7 +252,7 @@ impl PreparedIngresses {
 }
 
 /// An ingress of a new config. Applying it cannot fail.
-pub(super) struct PreparedIngress {
+pub struct PreparedIngress {
     ingress: Arc<Ingress>,
     action: Action,
 }
@@ -277,14 +268,13 @@ enum Action {
 }
 
 /// One `[[ingress]]` of a new config.
-pub(super) struct ConfigEntry<'a> {
+pub struct ConfigEntry<'a> {
     context: &'a Arc<IngressContext>,
     server_tls: Option<&'a Arc<ServerContext>>,
-    target_tls: Option<Arc<ClientConfig>>,
     index: usize,
     /// The number of ports of all ingresses in the config.
     port_count: usize,
-    pub(super) config: &'a IngressConfig,
+    pub config: &'a IngressConfig,
     sites: &'a Arc<SiteTable<Site>>,
     /// The running ingress with the same ports and protocol.
     running: Option<&'a Arc<Ingress>>,
@@ -295,30 +285,39 @@ pub(super) struct ConfigEntry<'a> {
 }
 
 impl ConfigEntry<'_> {
-    /// Loads the TLS settings. For a new ingress, also binds the TCP listeners that `S` will serve.
-    pub(super) fn prepare<S: ServeConnection>(&self) -> Result<PreparedIngress, IngressError> {
-        self.prepare_with(S::ALPN, VacatedPorts::bind_tcp, |listeners, ingress| {
-            let server = Arc::new(S::new(ingress.clone())?);
-            Ok(Action::Start(Box::new(|connections| {
+    /// Loads the TLS settings. For a new ingress, also binds the TCP listeners, and calls `create` for their server.
+    /// `create` must start nothing, because another ingress of the config may still fail.
+    ///
+    /// `target_tls` becomes a part of the settings, so that a reload replaces both at once.
+    pub fn prepare<S: ServeConnection>(
+        &self,
+        target_tls: Option<Arc<ClientConfig>>,
+        create: impl FnOnce(Arc<Ingress>) -> S,
+    ) -> Result<PreparedIngress, IngressError> {
+        let start = |listeners, ingress: Arc<Ingress>| {
+            let server = Arc::new(create(ingress.clone()));
+            Action::Start(Box::new(|connections| {
                 Box::pin(serve(listeners, ingress, server, connections))
-            })))
-        })
+            }))
+        };
+        self.prepare_with(S::ALPN, target_tls, VacatedPorts::bind_tcp, start)
     }
 
     /// Like [`Self::prepare`], for the kind `udp`.
     pub(super) fn prepare_udp(&self) -> Result<PreparedIngress, IngressError> {
-        self.prepare_with(&[], VacatedPorts::bind_udp, |sockets, ingress| {
-            Ok(Action::Start(Box::new(|flows| {
+        self.prepare_with(&[], None, VacatedPorts::bind_udp, |sockets, ingress| {
+            Action::Start(Box::new(|flows| {
                 Box::pin(udp::serve(sockets, ingress, flows))
-            })))
+            }))
         })
     }
 
     fn prepare_with<P>(
         &self,
         alpn: &'static [&'static [u8]],
+        target_tls: Option<Arc<ClientConfig>>,
         bind: impl FnOnce(&mut VacatedPorts, ListenRange) -> Result<Binding<P>, BindError>,
-        start: impl FnOnce(P, Arc<Ingress>) -> Result<Action, IngressError>,
+        start: impl FnOnce(P, Arc<Ingress>) -> Action,
     ) -> Result<PreparedIngress, IngressError> {
         let address = self.config.listen;
         let previous = self.running.map(|running| running.settings.now());
@@ -340,7 +339,7 @@ impl ConfigEntry<'_> {
             config: self.config.clone(),
             sites: self.sites.clone(),
             tls: tls.map_err(|why| IngressError::Tls { address, why })?,
-            target_tls: self.target_tls.clone(),
+            target_tls,
         };
         if let Some(running) = self.running {
             return Ok(PreparedIngress {
@@ -366,7 +365,7 @@ impl ConfigEntry<'_> {
             sockets,
         } = bind(&mut self.vacated.borrow_mut(), self.config.bound_range()).map_err(bind_error)?;
         let ingress = self.create(settings, range, ports);
-        let action = start(sockets, ingress.clone())?;
+        let action = start(sockets, ingress.clone());
         Ok(PreparedIngress { ingress, action })
     }
 

@@ -35,7 +35,7 @@ tokio::task_local! {
 
 /// The runtimes of a proxy.
 #[derive(Debug)]
-pub(crate) struct Shards {
+pub struct Shards {
     runtimes: Vec<Handle>,
     ids: Vec<Id>,
     loads: Loads,
@@ -51,12 +51,12 @@ impl Shards {
         }
     }
 
-    pub(super) fn count(&self) -> usize {
+    pub fn count(&self) -> usize {
         self.runtimes.len()
     }
 
     /// Returns the number of the caller's shard; 0 on any other runtime.
-    pub(super) fn current(&self) -> usize {
+    pub fn current(&self) -> usize {
         if self.count() == 1 {
             return 0;
         }
@@ -64,7 +64,7 @@ impl Shards {
     }
 
     /// Returns the shard with the QUIC connection of `stream`, if there are several shards.
-    pub(super) fn home_of(&self, stream: &Stream) -> Option<usize> {
+    pub fn home_of(&self, stream: &Stream) -> Option<usize> {
         match stream {
             Stream::Tunnel(tunnel) if self.count() > 1 => self.number(tunnel.home.as_ref()?),
             Stream::Tunnel(_) | Stream::Direct(_) => None,
@@ -72,7 +72,7 @@ impl Shards {
     }
 
     /// Runs `work` so that the tasks that it spawns run on `home`, if the caller's connection is about to move there.
-    pub(super) async fn spawning_at<F: Future>(&self, home: Option<usize>, work: F) -> F::Output {
+    pub async fn spawning_at<F: Future>(&self, home: Option<usize>, work: F) -> F::Output {
         let home = home.filter(|home| self.loads.has_time(*home));
         let mut work = pin!(work);
         poll_fn(|cx| {
@@ -126,22 +126,22 @@ impl Shards {
 
 /// One value for each shard, so that threads do not compete for a lock.
 #[derive(Debug)]
-pub(super) struct PerShard<T>(Box<[CacheLine<T>]>);
+pub struct PerShard<T>(Box<[CacheLine<T>]>);
 
 #[derive(Debug)]
 #[repr(align(64))]
 struct CacheLine<T>(T);
 
 impl<T> PerShard<T> {
-    pub(super) fn new(count: usize, create: impl Fn() -> T) -> Self {
+    pub fn new(count: usize, create: impl Fn() -> T) -> Self {
         Self((0..count).map(|_| CacheLine(create())).collect())
     }
 
-    pub(super) fn get(&self, shard: usize) -> &T {
+    pub fn get(&self, shard: usize) -> &T {
         &self.0[shard].0
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = &T> {
+    pub fn iter(&self) -> impl Iterator<Item = &T> {
         self.0.iter().map(|line| &line.0)
     }
 }
@@ -182,7 +182,7 @@ impl Placement {
 }
 
 /// Sets the home of the caller's connection.
-pub(super) fn set_home(home: Option<usize>) {
+pub fn set_home(home: Option<usize>) {
     let Some(home) = home else {
         return;
     };
@@ -195,12 +195,12 @@ pub(super) fn set_home(home: Option<usize>) {
 
 /// Keeps the caller's connection on its home under any load. For connections that only copy bytes, which costs less
 /// than to pass them to another thread.
-pub(super) fn pin_to_home() {
+pub fn pin_to_home() {
     let _ = PLACEMENT.try_with(|placement| placement.is_pinned.store(true, Ordering::Relaxed));
 }
 
 /// Lets `request` call [`set_home`] for the caller's connection, even from another task, as with HTTP/2.
-pub(super) fn in_connection<F: Future>(request: F) -> impl Future<Output = F::Output> {
+pub fn in_connection<F: Future>(request: F) -> impl Future<Output = F::Output> {
     match PLACEMENT.try_with(Arc::clone) {
         Ok(placement) => PLACEMENT.scope(placement, request).left_future(),
         Err(_) => request.right_future(),

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use super::revocation::{AdmittedClient, CurrentStream};
 use super::tls::{ClientTls, has_client_left};
-use super::{ConnectionPermit, Ingress, IngressError, ServeConnection, proxy_protocol};
+use super::{ConnectionPermit, Ingress, ServeConnection, proxy_protocol};
 use crate::context::metrics::RequestEnd;
 use crate::context::metrics::outcomes::Outcome;
 
@@ -26,10 +26,6 @@ pub(super) struct Server {
 }
 
 impl ServeConnection for Server {
-    fn new(ingress: Arc<Ingress>) -> Result<Self, IngressError> {
-        Ok(Self { ingress, offset: 0 })
-    }
-
     fn for_port(self: &Arc<Self>, offset: u16) -> Arc<Self> {
         if offset == self.offset {
             return self.clone();
@@ -81,6 +77,10 @@ impl ServeConnection for Server {
 }
 
 impl Server {
+    pub(super) fn new(ingress: Arc<Ingress>) -> Self {
+        Self { ingress, offset: 0 }
+    }
+
     /// Checks that a connection may continue.
     fn check(
         &self,
@@ -102,17 +102,12 @@ impl Server {
             return Ok(());
         }
         let admitted = ingress.and_then(|ingress| ingress.readmit_at_port(&client, local.port()));
-        current.check(&self.ingress.context.router, admitted)
+        current.check(&self.ingress.context, admitted)
     }
 }
 
 /// Whether the ingress and `site` admit the peer. Otherwise this reports the refusal, and dropping the socket resets it.
-pub(super) fn admits(
-    ingress: &Ingress,
-    kind: &str,
-    site: Option<&Site>,
-    socket: &dyn Socket,
-) -> bool {
+pub fn admits(ingress: &Ingress, kind: &str, site: Option<&Site>, socket: &dyn Socket) -> bool {
     let peer = socket.peer_addr();
     let client = peer.map(|peer| peer.ip());
     let checked = ingress
@@ -139,7 +134,7 @@ fn is_of_former_authority(ingress: &Ingress, client: &ClientTls) -> bool {
 }
 
 /// Dials the backend, and forwards the connection to its end. `site` is the label of a passthrough site.
-pub(super) async fn forward_to(
+pub async fn forward_to(
     ingress: &Ingress,
     site: Option<&str>,
     backend: &Backend,

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
 
 use mesh_config::{Authorities, IngressAuth, IngressConfig, ProxySpec};
 use mesh_io::live::Live;
@@ -18,13 +19,15 @@ use super::certificates::CertificateResolver;
 use super::tickets::Tickets;
 use super::tls_context::ServerContext;
 use crate::context::settings::ProxySettings;
-use crate::context::web_tls::HANDSHAKE_TIMEOUT;
+
+/// The time from the accepted connection to the end of the handshake.
+pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The reason for which `auth.users` refuses a client.
-pub(super) const ONLY_USERS: &str = "this ingress admits only users of its cluster: present a certificate of `mesh certs bundle user NAME`";
+pub const ONLY_USERS: &str = "this ingress admits only users of its cluster: present a certificate of `mesh certs bundle user NAME`";
 
 /// Whether a handshake failed only because the client closed or reset its connection, as health checks do.
-pub(super) fn has_client_left(error: &io::Error) -> bool {
+pub fn has_client_left(error: &io::Error) -> bool {
     matches!(
         error.kind(),
         io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe
@@ -33,15 +36,15 @@ pub(super) fn has_client_left(error: &io::Error) -> bool {
 
 /// The result of a client's handshake. The default is that of a client without a certificate, or without TLS.
 #[derive(Debug, Clone, Default)]
-pub(super) struct ClientTls {
+pub struct ClientTls {
     /// Set if the client's certificate is one of a user of this proxy's cluster.
-    pub(super) identity: Option<Actor>,
+    pub identity: Option<Actor>,
     /// The client's own certificate, and the intermediate ones that it has sent.
     chain: Box<[CertificateDer<'static>]>,
     /// When its own certificate expires, in Unix seconds.
-    pub(super) not_after: Option<i64>,
+    pub not_after: Option<i64>,
     /// The authorities against which the client was verified.
-    pub(super) client_ca: Option<Authorities>,
+    pub client_ca: Option<Authorities>,
     /// The context that has determined `identity`.
     verified_by: Weak<ServerContext>,
     verified_at: Option<UnixTime>,
@@ -49,14 +52,14 @@ pub(super) struct ClientTls {
 
 impl ClientTls {
     /// Returns the client's own certificate.
-    pub(super) fn certificate(&self) -> Option<&CertificateDer<'static>> {
+    pub fn certificate(&self) -> Option<&CertificateDer<'static>> {
         self.chain.first()
     }
 }
 
 /// Accepts TLS connections.
 #[derive(Debug)]
-pub(super) struct Acceptor {
+pub struct Acceptor {
     context: Arc<ServerContext>,
     settings: Arc<ProxySettings>,
     certificates: ServerCertificates,
@@ -70,7 +73,7 @@ pub(super) struct Acceptor {
 #[derive(Debug)]
 enum ServerCertificates {
     Configured(Arc<CertificateResolver>),
-    /// That of the proxy, which a renewal replaces without a reload.
+    /// The certificate of the proxy, which a renewal replaces without a reload.
     Own(Arc<Live<ProxySpec>>),
 }
 
@@ -89,8 +92,7 @@ impl Acceptor {
         let certificates = if config.has_proxy_certificate {
             ServerCertificates::Own(proxy.settings.config.clone())
         } else {
-            let acme = config.acme.as_ref().map(|_| proxy.acme.clone());
-            let resolver = CertificateResolver::new(&config.certificates, acme)
+            let resolver = CertificateResolver::new(config, &proxy.certificates)
                 .map_err(|error| format!("the certificate and the key cannot be used: {error}"))?;
             ServerCertificates::Configured(Arc::new(resolver))
         };
@@ -112,7 +114,7 @@ impl Acceptor {
     ///
     /// # Errors
     /// If the handshake fails or times out.
-    pub(super) async fn accept(
+    pub async fn accept(
         &self,
         socket: Box<dyn Socket>,
         auth: &IngressAuth,
@@ -183,12 +185,12 @@ impl Acceptor {
     }
 
     /// Whether a new handshake with these authorities would accept the client's certificate.
-    pub(super) fn verifies(&self, client: &ClientTls, authorities: &Authorities) -> bool {
+    pub fn verifies(&self, client: &ClientTls, authorities: &Authorities) -> bool {
         self.context.verifies(authorities, &client.chain, None)
     }
 
     /// Returns the client's principal, if the current authorities confirm it as a user of this cluster.
-    pub(super) fn user(&self, client: &ClientTls) -> Option<Actor> {
+    pub fn user(&self, client: &ClientTls) -> Option<Actor> {
         if client.verified_by.as_ptr() == Arc::as_ptr(&self.context) {
             client.identity.clone()
         } else {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use certs::{Identity, Kind};
 use mesh_config::secret::Digest;
@@ -16,10 +16,9 @@ use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::time_provider::TimeProvider;
-use rustls::{ClientConfig, ConfigBuilder, RootCertStore, ServerConfig, WantsVerifier};
+use rustls::{ConfigBuilder, RootCertStore, ServerConfig, WantsVerifier};
 
 use super::IngressError;
-use crate::context::web_tls;
 
 /// The verifiers of clients, for all ingresses with TLS.
 pub(super) struct ServerContext {
@@ -150,74 +149,5 @@ impl fmt::Debug for ServerContext {
         f.debug_struct("ServerContext")
             .field("client_cas", &self.verifiers.len())
             .finish_non_exhaustive()
-    }
-}
-
-/// The TLS configs for targets and login services, one for each distinct `upstream_ca`.
-pub(crate) struct TargetConfigs<'a> {
-    /// Outlasts reloads, because reading the system's authorities blocks the thread.
-    system: &'a OnceLock<Arc<ClientConfig>>,
-    by_authorities: BTreeMap<Digest, Arc<ClientConfig>>,
-    clock: &'a WallClock,
-}
-
-impl<'a> TargetConfigs<'a> {
-    pub(crate) fn new(system: &'a OnceLock<Arc<ClientConfig>>, clock: &'a WallClock) -> Self {
-        Self {
-            system,
-            by_authorities: BTreeMap::new(),
-            clock,
-        }
-    }
-
-    /// Returns the config for these authorities, or for the system's.
-    pub(crate) fn get(
-        &mut self,
-        authorities: Option<&Authorities>,
-    ) -> Result<Arc<ClientConfig>, String> {
-        let known = match authorities {
-            Some(authorities) => self.by_authorities.get(&authorities.digest()),
-            None => self.system.get(),
-        };
-        if let Some(config) = known {
-            return Ok(config.clone());
-        }
-        let certificates = authorities.map(Authorities::certificates);
-        let config = Arc::new(web_tls::client_config(certificates, self.clock)?);
-        Ok(match authorities {
-            Some(authorities) => self
-                .by_authorities
-                .entry(authorities.digest())
-                .or_insert(config),
-            None => self.system.get_or_init(|| config),
-        }
-        .clone())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used)]
-
-    use certs::{Authority, Validity};
-    use rustls::pki_types::pem::PemObject as _;
-
-    use super::*;
-
-    #[test]
-    fn ingresses_share_the_config_of_equal_authorities() {
-        let authority = || {
-            let days = Validity::days(1).unwrap();
-            let authority = Authority::create("example.com".parse().unwrap(), &days).unwrap();
-            CertificateDer::from_pem_slice(authority.ca_pem().as_bytes()).unwrap()
-        };
-        let (one, other) = (authority(), authority());
-        let (system, clock) = (OnceLock::new(), WallClock::system());
-        let mut configs = TargetConfigs::new(&system, &clock);
-        let [first, second, third] =
-            [one.clone(), one, other].map(|ca| configs.get(Some(&vec![ca].into())).unwrap());
-        assert!(Arc::ptr_eq(&first, &second) && !Arc::ptr_eq(&first, &third));
-        let reloaded = TargetConfigs::new(&system, &clock).get(None).unwrap();
-        assert!(Arc::ptr_eq(&configs.get(None).unwrap(), &reloaded));
     }
 }

@@ -17,7 +17,7 @@ use mesh_io::throttle::Throttle;
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 
-pub(super) use self::table::Usage;
+pub use self::table::Usage;
 use self::table::{Occupant, OccupantTable, Position};
 use super::capacity::{ConnectionPermit, IngressFull};
 use super::{Ingress, IngressContext, LOG_TARGET};
@@ -157,7 +157,7 @@ impl Drop for ForwardedStream<'_> {
 
 /// Counts a connection for its visitor until it is dropped.
 #[derive(Debug)]
-pub(super) struct Place {
+pub struct Place {
     permit: ConnectionPermit,
     peer: Option<IpAddr>,
     occupant: Arc<Occupant>,
@@ -165,7 +165,7 @@ pub(super) struct Place {
 }
 
 impl Place {
-    pub(super) fn new(permit: ConnectionPermit, peer: Option<IpAddr>) -> Arc<Self> {
+    pub fn new(permit: ConnectionPermit, peer: Option<IpAddr>) -> Arc<Self> {
         Arc::new(Self {
             permit,
             peer: peer.map(|peer| peer.to_canonical()),
@@ -176,7 +176,7 @@ impl Place {
 
     /// Waits until the connection may be read. One that could displace another stays extra until a site has admitted its
     /// visitor, so that health checks, scanners, nodes and CAs displace no connection.
-    pub(super) async fn arrive(&self) -> Result<(), IngressFull> {
+    pub async fn arrive(&self) -> Result<(), IngressFull> {
         let ingress = &self.permit.ingress;
         let may_read = || self.is_from_proxy() || ingress.can_make_room(self.peer);
         self.wait_unless(may_read).await?;
@@ -188,11 +188,7 @@ impl Place {
 
     /// Waits until the connection is within `connections_max`, and counts it for `client`. With `is_shared`, a trusted
     /// proxy can use it for other visitors at the same time.
-    pub(super) async fn enter(
-        &self,
-        client: Option<IpAddr>,
-        is_shared: bool,
-    ) -> Result<(), IngressFull> {
+    pub async fn enter(&self, client: Option<IpAddr>, is_shared: bool) -> Result<(), IngressFull> {
         let ingress = &self.permit.ingress;
         let has_priority = |client| {
             if ingress.is_full() {
@@ -249,12 +245,12 @@ impl Place {
         }
     }
 
-    pub(super) fn set_usage(&self, usage: Usage) {
+    pub fn set_usage(&self, usage: Usage) {
         let _ = self.occupant.usage.set(usage);
     }
 
     /// Completes when the caller must drop the connection.
-    pub(super) async fn displaced(&self) {
+    pub async fn displaced(&self) {
         self.occupant.displaced.notified().await;
     }
 }

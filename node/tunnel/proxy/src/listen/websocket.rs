@@ -37,8 +37,9 @@ use tracing::Instrument as _;
 
 use self::pending::PendingConnections;
 use self::port::WebSocketPort;
+pub use self::request::AcceptedRequest;
 use self::request::ConnectionToken;
-pub(crate) use self::request::{AcceptedRequest, is_from_node};
+pub use self::request::is_from_node;
 use super::ACCEPT_PAUSE;
 use super::accept::{self, QuicAcceptor};
 use super::admission::Admission;
@@ -69,7 +70,7 @@ pub(crate) struct NodeSocket {
 /// Each QUIC connection has an endpoint of its own, and can outlive its WebSocket: the client opens another one, and
 /// names the connection with its [`ConnectionToken`].
 #[derive(Debug)]
-pub(crate) struct WebSocketServer {
+pub struct WebSocketServer {
     env: Arc<Environment>,
     settings: Arc<ProxySettings>,
     lifecycle: Arc<Lifecycle>,
@@ -133,7 +134,7 @@ impl WebSocketServer {
     }
 
     /// Takes over a connection from an ingress, after the response to `request`.
-    pub(crate) async fn adopt(&self, request: AcceptedRequest, socket: Box<dyn Socket>) {
+    pub async fn adopt(&self, request: AcceptedRequest, socket: Box<dyn Socket>) {
         let node = NodeSocket {
             socket,
             remote: request.remote,

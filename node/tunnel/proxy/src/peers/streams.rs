@@ -126,11 +126,8 @@ impl Peers {
 
     /// Answers a peer's query about the certificates that this proxy orders by ACME.
     async fn serve_acme(&self, link: &PeerLink, inbound: InboundStream<'_>, query: &AcmeQuery) {
-        let Some(report) = self
-            .acme
-            .report(&link.name, query, || self.env.clock.unix_time())
-            .await
-        else {
+        let now = || self.env.clock.unix_time();
+        let Some(report) = self.certificates.answer_peer(&link.name, query, &now).await else {
             let what = "this proxy does not set proxy.share_acme_keys";
             return inbound.refuse(Reason::NotAllowed, what).await;
         };

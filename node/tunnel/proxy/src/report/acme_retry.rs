@@ -20,14 +20,14 @@ impl ProxyReporter {
                 "{proxy} is draining, and orders no certificates: select another proxy"
             ));
         }
-        let names = self.acme.request_retry(sites, self.env.clock.unix_time());
-        let names = names.map_err(|site| {
+        let results = self.certificates.retry(sites, self.env.clock.unix_time());
+        let results = results.map_err(|site| {
             format!("{proxy} orders no certificate for {site:?}: name a site of an ingress with tls.acme, or select another proxy")
         })?;
         Ok(async move {
             AcmeRetry {
                 proxy: proxy.to_string(),
-                orders: self.acme.retry_results(names).await,
+                orders: results.await,
             }
         })
     }

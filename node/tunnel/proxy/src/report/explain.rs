@@ -146,7 +146,7 @@ impl ProxyReporter {
         let choice = backend.choice();
         let attempts = self.router.balancer.attempts(backend, actor);
         let mut attempts = attempts.with_protocol(protocol).probing(DEADLINE_MAX);
-        let mut attempt = match attempts.next() {
+        let mut attempt = match attempts.next_attempt() {
             Ok(attempt) => attempt,
             Err(error) => {
                 return steps.add_diagnosis("agent", StepState::Blocked, &error.diagnosis);
@@ -178,7 +178,7 @@ impl ProxyReporter {
                 return;
             };
             attempts.failed(attempt, error);
-            let Ok(next) = attempts.next() else {
+            let Ok(next) = attempts.next_attempt() else {
                 return;
             };
             attempt = next;

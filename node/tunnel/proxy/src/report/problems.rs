@@ -93,7 +93,7 @@ impl ProxyReporter {
         problems.extend(self.health_checks_problem());
         problems.extend(slow_readers(&self.router.opener.budget));
         problems.extend(dropped_log_lines());
-        problems.extend(self.acme.problems());
+        problems.extend(self.certificates.problems());
         problems.extend(self.future_certificate(now));
         problems.extend(expiring_certificates(
             &self.env.node_metrics.certificate_lifetimes(),

@@ -13,8 +13,8 @@ use serde::{Deserialize, Serialize};
 
 use self::list::Catalog;
 use super::ProxyReporter;
-use crate::acme::CertificateState;
 use crate::health::sites::{SiteAgents, SiteHealth, Standby};
+use crate::site_certificates::CertificateState;
 
 /// The maximum number of sites in a report, which the page receives every other second.
 const SITES_MAX: usize = 200;

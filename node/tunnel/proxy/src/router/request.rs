@@ -37,7 +37,7 @@ pub(crate) enum SearchScope {
 
 /// Where a dial has entered this cluster.
 #[derive(Debug, Clone)]
-pub(crate) enum DialEntry {
+pub enum DialEntry {
     /// At this proxy, which dials for itself or for an embedding program.
     Process,
     /// At a peer, which has forwarded the dial. Only that peer knows the ingress or the client's connection.
@@ -88,7 +88,8 @@ pub struct DialRequest {
     pub(crate) resumption: Option<Arc<Resumption>>,
     /// Whether another agent is tried if this dial fails. The search then fails at once, instead of waiting for a
     /// connection that does not answer.
-    pub(crate) has_alternatives: bool,
+    #[doc(hidden)]
+    pub has_alternatives: bool,
     /// Makes the stream count as load of its agent, in the choice among several agents. Held for the life of the
     /// stream.
     pub(super) load: Option<LoadGuard>,
@@ -119,7 +120,8 @@ impl DialRequest {
     ///
     /// Dials of sites and ports come from [`Attempts`](super::balance::attempts::Attempts), which takes `target` and
     /// `aliases` from their backend.
-    pub(crate) fn of_actor(
+    #[doc(hidden)]
+    pub fn of_actor(
         agent: AgentRef,
         target: Target,
         aliases: AliasRule,
@@ -185,7 +187,8 @@ impl DialRequest {
     }
 
     /// The site at which the client has arrived, if the dial is for a site of this proxy.
-    pub(crate) fn site(&self) -> Option<&Arc<str>> {
+    #[doc(hidden)]
+    pub fn site(&self) -> Option<&Arc<str>> {
         match &self.entry {
             DialEntry::Ingress { site, .. } => site.as_ref(),
             DialEntry::Process | DialEntry::Peer | DialEntry::Node(_) => None,
@@ -206,7 +209,8 @@ impl DialRequest {
     }
 
     /// Returns the error for a failure of this dial within this cluster.
-    pub(crate) fn error(&self, reason: Reason, diagnosis: impl Into<Diagnosis>) -> FailedDial {
+    #[doc(hidden)]
+    pub fn error(&self, reason: Reason, diagnosis: impl Into<Diagnosis>) -> FailedDial {
         FailedDial {
             agent: self.agent.clone(),
             target: self.target.clone(),
@@ -240,20 +244,20 @@ pub struct DialError {
 /// A [`DialError`] inside the proxy, with the cause apart from the remedy.
 #[derive(Debug, Clone, thiserror::Error)]
 #[error("cannot reach {target} through agent {agent}: {reason}: {diagnosis}")]
-pub(crate) struct FailedDial {
-    pub(crate) agent: AgentRef,
-    pub(crate) target: Target,
-    pub(crate) reason: Reason,
-    pub(crate) diagnosis: Diagnosis,
-    pub(crate) by_other_cluster: bool,
+pub struct FailedDial {
+    pub agent: AgentRef,
+    pub target: Target,
+    pub reason: Reason,
+    pub diagnosis: Diagnosis,
+    pub by_other_cluster: bool,
     /// The agent's `allow` forbids the target, so other principals would be refused too.
-    pub(crate) is_for_everyone: bool,
-    pub(crate) trace: TraceContext,
+    pub is_for_everyone: bool,
+    pub trace: TraceContext,
 }
 
 impl FailedDial {
     /// Returns the diagnosis for the client of an ingress, which names the destination.
-    pub(crate) fn for_client(&self) -> Diagnosis {
+    pub fn for_client(&self) -> Diagnosis {
         let operation = format!("cannot reach {} through agent {}", self.target, self.agent);
         self.diagnosis.clone().context(&operation)
     }
@@ -272,7 +276,7 @@ impl FailedDial {
 
 /// Why a check of this proxy, or one hop towards the agent, did not connect the stream.
 #[derive(Debug)]
-pub(crate) struct Refusal {
+pub struct Refusal {
     pub(super) reason: Reason,
     pub(crate) diagnosis: Diagnosis,
     /// The other cluster refused the dial, and not a node of this one.

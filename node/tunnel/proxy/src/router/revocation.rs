@@ -35,13 +35,13 @@ use crate::context::settings::ProxySettings;
 use crate::directory::AgentDirectory;
 
 /// The identity and destination that an ingress would give a client if it connected again, under the current config.
-pub(crate) struct Readmission {
-    pub(crate) actor: Actor,
+pub struct Readmission {
+    pub actor: Actor,
     /// The agents and target of the client's site or port. `None` if the client chooses its target.
-    pub(crate) backend: Option<Backend>,
+    pub backend: Option<Backend>,
     /// Whether a new dial of the client could use an alias, a second name of a service. A wildcard site forbids that:
     /// its visitors choose the target by the host name, and could reach a service that another site protects.
-    pub(crate) aliases: AliasRule,
+    pub aliases: AliasRule,
 }
 
 /// Decides whether an open stream or flow must end because it is no longer allowed. The caller ends it.

@@ -15,7 +15,7 @@ use super::{DialEntry, DialRequest, FailedDial, Router, SearchScope};
 
 /// Why a request to the signer has failed.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum SignerError {
+pub enum SignerError {
     /// No signer is configured, it was not reached, or its answer was not understood.
     #[error("{0}")]
     Unavailable(String),

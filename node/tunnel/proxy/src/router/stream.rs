@@ -52,7 +52,8 @@ impl DirectStream {
 
 impl Stream {
     /// The byte counters of the stream.
-    pub(crate) fn meter(&self) -> &Arc<StreamMeter> {
+    #[doc(hidden)]
+    pub fn meter(&self) -> &Arc<StreamMeter> {
         match self {
             Self::Tunnel(stream) => stream.meter(),
             Self::Direct(stream) => &stream.meter,
@@ -76,7 +77,8 @@ impl Stream {
     }
 
     /// Whether the stream must be closed after its first request, and not be pooled.
-    pub(crate) fn is_single_use(&self) -> bool {
+    #[doc(hidden)]
+    pub fn is_single_use(&self) -> bool {
         match self {
             Self::Tunnel(stream) => stream.single_use,
             Self::Direct(_) => false,

@@ -13,7 +13,6 @@ use prometheus::Registry;
 use tokio::runtime::Handle;
 
 use crate::Proxy;
-use crate::acme::{self, AcmeContext};
 use crate::clients::control::AgentServer;
 use crate::clients::trusted::{enforce_denials, enforce_trust};
 use crate::directory::members;
@@ -52,7 +51,7 @@ impl Proxy {
                 directory: self.directory.clone(),
                 membership: self.membership.clone(),
                 router: self.router.clone(),
-                acme: self.reporter.acme.clone(),
+                certificates: self.reporter.certificates.clone(),
             },
             peers: Arc::new(Peers {
                 transports: Transports::new(
@@ -67,7 +66,7 @@ impl Proxy {
                 directory: self.directory.clone(),
                 membership: self.membership.clone(),
                 router: self.router.clone(),
-                acme: self.reporter.acme.clone(),
+                certificates: self.reporter.certificates.clone(),
                 links: links.clone(),
                 users: self.users.clone(),
                 history: self.reporter.history.clone(),
@@ -82,17 +81,10 @@ impl Proxy {
         acceptor
     }
 
-    /// Orders the certificates of ingresses with `acme`.
-    pub(super) fn spawn_certificate_orders(&mut self, links: Arc<PeerLinks>) {
-        let orders = Box::pin(acme::run(Arc::new(AcmeContext {
-            env: self.env.clone(),
-            settings: self.settings.clone(),
-            lifecycle: self.lifecycle.clone(),
-            directory: self.directory.clone(),
-            links,
-            acme: self.reporter.acme.clone(),
-        })));
-        self.background.spawn_until(&self.lifecycle.cut, orders);
+    /// Runs the edge, which orders the certificates of ingresses with `acme`.
+    pub(super) fn spawn_edge(&mut self) {
+        let edge = self.reporter.edge.run();
+        self.background.spawn_until(&self.lifecycle.cut, edge);
     }
 
     /// Watches for stalled streams, revoked trust, peers that differ, missing agents, broken sites, isolation and uneven shares.
@@ -134,7 +126,7 @@ impl Proxy {
             sites: self.reporter.sites.clone(),
             ports: self.reporter.ports.clone(),
             running_ports: self.ingresses.lock().ports.clone(),
-            acme: self.reporter.acme.clone(),
+            certificates: self.reporter.certificates.clone(),
         };
         tasks.spawn_until(cut, sites.run());
         tasks.spawn_until(cut, self.router.recorder.streams.clone().sample());

@@ -141,7 +141,7 @@ impl AgentServer {
             ext: Vec::new(),
         }))?);
         let sent_certificate = self.settings.fingerprint();
-        let site_certificates = self.acme.changes();
+        let site_certificates = self.certificates.changes();
         let members = self.members(quic, sent_members.clone(), share.as_ref(), sent_certificate);
         let members = self.with_round_trips(members, &sent_members);
         let sent_denials = self.denial_status(agent);

@@ -50,8 +50,10 @@ impl AgentServer {
             {
                 let is_on_demand = found.sites().any(|site| ingress.orders_on_demand(site))
                     && !ingress.has_certificate_file(&host);
-                let wait =
-                    is_on_demand.then(|| self.acme.wait_of_share(&host, site, agent, &policy, now));
+                let wait = is_on_demand.then(|| {
+                    self.certificates
+                        .share_wait(&host, site, agent, &policy, now)
+                });
                 match wait.flatten() {
                     Some(wait) => first_wait = first_wait.or(Some(wait)),
                     None => urls.extend(url(ingress, site, &host, login_port)),

@@ -29,7 +29,7 @@ const OUTAGE_FAILURES: u64 = 5;
 
 /// What the result of a request shows about its site.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Outcome {
+pub enum Outcome {
     Served,
     Failed,
     /// The agent or the target does not exist or is not allowed. This is the client's error if it chose them.
@@ -41,7 +41,7 @@ pub(crate) enum Outcome {
 impl Outcome {
     /// Classifies a response; `None` if it depends only on the client. `is_dialled`: an agent was chosen.
     /// `is_anonymous`: the grants of the ingress apply, which are the same for all clients.
-    pub(crate) fn of(
+    pub fn of(
         status: u16,
         reason: Option<Reason>,
         is_dialled: bool,
@@ -64,7 +64,7 @@ impl Outcome {
 
 /// Counts the outcomes of a site between two samples.
 #[derive(Debug, Default)]
-pub(crate) struct OutcomeCounters {
+pub struct OutcomeCounters {
     /// Indexed by [`Outcome`].
     counts: [AtomicU64; 4],
     served_micros: AtomicU64,
@@ -72,11 +72,11 @@ pub(crate) struct OutcomeCounters {
     /// sample does not reset it.
     streak: [AtomicU64; 4],
     /// Not sampled, so that `mesh explain` shows a request at once.
-    pub(crate) times: LatestTimes,
+    pub times: LatestTimes,
 }
 
 impl OutcomeCounters {
-    pub(crate) fn record(&self, outcome: Outcome, duration: Duration) {
+    pub fn record(&self, outcome: Outcome, duration: Duration) {
         self.counts[outcome as usize].fetch_add(1, Ordering::Relaxed);
         self.streak[outcome as usize].fetch_add(1, Ordering::Relaxed);
         let [served, others @ ..] = &self.streak;

@@ -13,26 +13,26 @@ const REQUESTS_MAX: usize = 64;
 const WINDOW: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct RequestTimes {
+pub struct RequestTimes {
     /// For limits, the login service, a free stream, failed attempts and the client's body.
-    pub(crate) wait: Duration,
-    pub(crate) tunnel: Duration,
-    pub(crate) app: Duration,
+    pub wait: Duration,
+    pub tunnel: Duration,
+    pub app: Duration,
     /// In the tunnel or in the application, after an upload over a link whose rate is unknown.
-    pub(crate) undivided: Duration,
+    pub undivided: Duration,
     /// From the head to the end of a complete response that is not a stream of events.
-    pub(crate) body: Duration,
+    pub body: Duration,
 }
 
 impl RequestTimes {
-    pub(crate) fn total(&self) -> Duration {
+    pub fn total(&self) -> Duration {
         self.wait + self.tunnel + self.app + self.undivided + self.body
     }
 }
 
 /// The times of a site's latest requests.
 #[derive(Debug, Default)]
-pub(crate) struct LatestTimes(Mutex<VecDeque<(Instant, RequestTimes)>>);
+pub struct LatestTimes(Mutex<VecDeque<(Instant, RequestTimes)>>);
 
 #[derive(Debug)]
 pub(crate) struct TimesSummary {
@@ -45,7 +45,7 @@ pub(crate) struct TimesSummary {
 
 impl LatestTimes {
     /// Skips the request if another thread holds the lock, so that no request waits.
-    pub(crate) fn record(&self, times: RequestTimes, now: Instant) {
+    pub fn record(&self, times: RequestTimes, now: Instant) {
         if let Some(mut latest) = self.0.try_lock() {
             if latest.len() == REQUESTS_MAX {
                 latest.pop_front();

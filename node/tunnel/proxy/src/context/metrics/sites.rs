@@ -133,7 +133,7 @@ impl ProxyMetrics {
     }
 
     /// Counts a request of a site, or a connection of a passthrough site, whose client has waited for `duration`.
-    pub(crate) fn site_request(
+    pub fn site_request(
         &self,
         label: &str,
         end: RequestEnd,
@@ -144,7 +144,7 @@ impl ProxyMetrics {
     }
 
     /// Returns the counters of a configured site.
-    pub(crate) fn site_outcomes(&self, label: &str) -> Option<Arc<OutcomeCounters>> {
+    pub fn site_outcomes(&self, label: &str) -> Option<Arc<OutcomeCounters>> {
         Some(self.sites.by_site.now().get(label)?.outcomes.clone())
     }
 

@@ -26,7 +26,7 @@ use self::counts::{Counts, SampleClock};
 use super::catalog;
 
 /// The time between two samples.
-pub(crate) const INTERVAL: Duration = Duration::from_secs(2);
+pub const INTERVAL: Duration = Duration::from_secs(2);
 
 /// How long the samples of the whole proxy are kept.
 const HISTORY: Duration = Duration::from_secs(300);
@@ -54,7 +54,7 @@ pub(crate) enum StreamSelection {
 
 /// The traffic of a proxy since its start.
 #[derive(Debug)]
-pub(crate) struct TrafficLedger {
+pub struct TrafficLedger {
     books: Mutex<Books>,
     open: IntGauge,
     became_active: Notify,
@@ -204,7 +204,7 @@ impl TrafficLedger {
     }
 
     /// Counts a connection or a request that the proxy could not serve through any agent.
-    pub(crate) fn failed(&self, ingress: ListenRange, site: Option<&str>) {
+    pub fn failed(&self, ingress: ListenRange, site: Option<&str>) {
         self.books.lock().add_at(ingress, site, Counts::FAILURE, 0);
     }
 

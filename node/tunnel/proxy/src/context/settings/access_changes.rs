@@ -6,7 +6,7 @@ use mesh_io::changes::Changes;
 use parking_lot::RwLock;
 
 #[derive(Debug, Default)]
-pub(crate) struct AccessChanges {
+pub struct AccessChanges {
     changes: Changes,
     reloading: RwLock<()>,
 }
@@ -29,7 +29,7 @@ impl AccessChanges {
     }
 
     /// Skips `check` during [`Self::apply`], which a change just before it may have caused on another thread.
-    pub(crate) fn unless_reloading<T>(&self, check: impl FnOnce() -> T) -> Option<T> {
+    pub fn unless_reloading<T>(&self, check: impl FnOnce() -> T) -> Option<T> {
         let _settled = self.reloading.try_read()?;
         Some(check())
     }

@@ -24,7 +24,7 @@ const COUNT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What a connection carries.
 #[derive(Debug)]
-pub(in crate::ingress) enum Usage {
+pub enum Usage {
     Http(Arc<ConnectionState>, Arc<ConnectionSlots>),
     /// One stream to this target.
     Passthrough(ApplicationId),

@@ -41,9 +41,9 @@ impl std::fmt::Debug for ConnectionToken {
 
 /// A request that was answered with status 101.
 #[derive(Debug)]
-pub(crate) struct AcceptedRequest {
+pub struct AcceptedRequest {
     /// Completes when hyper has sent the response.
-    pub(crate) upgrade: OnUpgrade,
+    pub upgrade: OnUpgrade,
     pub(super) token: ConnectionToken,
     /// The endpoint of the connection that the request continues.
     pub(super) resumes: Option<WebSocketEndpoint>,
@@ -54,14 +54,14 @@ pub(crate) struct AcceptedRequest {
 
 /// Returns whether a request to an ingress comes from a node. The path must match exactly, because all other paths
 /// belong to the sites.
-pub(crate) fn is_from_node<B>(request: &Request<B>) -> bool {
+pub fn is_from_node<B>(request: &Request<B>) -> bool {
     request.uri().path() == PATH
         && header_contains(request, header::SEC_WEBSOCKET_PROTOCOL, SUBPROTOCOL)
 }
 
 impl WebSocketServer {
     /// Returns the response to a request, and the [`AcceptedRequest`] if its status is 101. Counts a rejected request.
-    pub(crate) fn answer<B>(
+    pub fn answer<B>(
         &self,
         request: &mut Request<B>,
         remote: SocketAddr,

@@ -3,10 +3,11 @@
 use std::collections::HashMap;
 use std::net::IpAddr;
 
-use mesh_api::admin_api::{Expiry, SiteTls, SiteTlsState};
+use mesh_api::admin_api::{SiteTls, SiteTlsState};
 use mesh_config::{IngressConfig, Site, SiteScheme};
 
 use super::list::{Catalog, NamedIngress};
+use crate::site_certificates::{tls_with_expiry, tls_without_expiry};
 
 /// Returns the expiry of the first certificate from a file for each DNS name, in Unix seconds.
 pub(super) fn expiries_by_name(spec: &IngressConfig) -> HashMap<&str, i64> {
@@ -25,7 +26,7 @@ impl Catalog<'_> {
     /// none of them has one.
     pub(super) fn site_tls(&self, site: &Site) -> Option<SiteTls> {
         if site.scheme == SiteScheme::Passthrough {
-            return Some(without_expiry(SiteTlsState::Passthrough));
+            return Some(tls_without_expiry(SiteTlsState::Passthrough));
         }
         let has_tls = |it: &&NamedIngress<'_>| it.spec.serves(site) && it.spec.has_tls();
         let mut ingresses = self.of_sites.iter().filter(has_tls).peekable();
@@ -45,87 +46,22 @@ impl Catalog<'_> {
             ends.extend(end.copied());
             is_ordered |= end.is_none() && spec.acme.is_some();
         }
-        let of_file = ends.into_iter().min().map(|end| self.of_file(end));
-        let ordered = (is_ordered && site.may_be_ordered()).then(|| {
-            if name.starts_with('*') {
-                self.of_demand(name)
-            } else {
-                self.of_acme(name)
-            }
-        });
+        let of_file = ends
+            .into_iter()
+            .min()
+            .map(|end| tls_with_expiry(end, self.now));
+        let ordered = (is_ordered && site.may_be_ordered())
+            .then(|| self.proxy.certificates.describe(name, self.host, self.now));
         let worst = ordered.into_iter().chain(of_file).min_by_key(|it| it.state);
-        Some(worst.unwrap_or_else(|| without_expiry(SiteTlsState::Missing)))
+        Some(worst.unwrap_or_else(|| tls_without_expiry(SiteTlsState::Missing)))
     }
 
     pub(super) fn port_tls(&self, spec: &IngressConfig) -> Option<SiteTls> {
         let ends = spec.certificates.iter().map(|it| it.tls.not_after);
-        let of_file = ends.min().map(|end| self.of_file(end));
-        of_file.or_else(|| spec.has_tls().then(|| without_expiry(SiteTlsState::Valid)))
-    }
-
-    fn of_file(&self, not_after: i64) -> SiteTls {
-        let state = if self.now <= not_after {
-            SiteTlsState::Valid
-        } else {
-            SiteTlsState::Expired
-        };
-        SiteTls {
-            expiry: Some(Expiry::new(not_after, self.now)),
-            ..without_expiry(state)
-        }
-    }
-
-    /// Describes the selected name of a wildcard, or else all its names. One that fails does not affect the others.
-    fn of_demand(&self, wildcard: &str) -> SiteTls {
-        let acme = &self.proxy.acme;
-        let missing = without_expiry(SiteTlsState::Missing);
-        if let Some(host) = self.host.filter(|host| *host != wildcard) {
-            let is_known = acme.orders(host)
-                || acme.certificate(host).is_some()
-                || acme.last_failure(host).is_some();
-            return if is_known {
-                self.of_acme(host)
-            } else {
-                missing
-            };
-        }
-        let Some((count, failing)) = acme.names_of(wildcard) else {
-            return missing;
-        };
-        let mut tls = without_expiry(SiteTlsState::Valid);
-        (tls.acme, tls.on_demand) = (true, Some(count));
-        if let Some(name) = failing {
-            let failed = self.of_acme(&name);
-            tls.error = failed.error.map(|error| format!("{name}: {error}"));
-            tls.next_order = failed.next_order;
-        }
-        tls
-    }
-
-    fn of_acme(&self, name: &str) -> SiteTls {
-        let acme = &self.proxy.acme;
-        let mut tls = match acme.not_after(name) {
-            Some(not_after) => self.of_file(not_after),
-            None => without_expiry(SiteTlsState::Pending),
-        };
-        tls.acme = true;
-        if let Some((error, until)) = acme.last_failure(name) {
-            (tls.error, tls.next_order) = (Some(error), until.map(certs::format_utc));
-            if tls.state != SiteTlsState::Valid {
-                tls.state = SiteTlsState::Failed;
-            }
-        }
-        tls
-    }
-}
-
-fn without_expiry(state: SiteTlsState) -> SiteTls {
-    SiteTls {
-        state,
-        acme: false,
-        on_demand: None,
-        expiry: None,
-        error: None,
-        next_order: None,
+        let of_file = ends.min().map(|end| tls_with_expiry(end, self.now));
+        of_file.or_else(|| {
+            spec.has_tls()
+                .then(|| tls_without_expiry(SiteTlsState::Valid))
+        })
     }
 }

@@ -35,19 +35,19 @@ const UNANSWERED_MAX: u32 = 3;
 /// The attempts for one connection or request of a client.
 ///
 /// Create it with [`Balancer::attempts`] and the `with_*` methods, and call [`Self::wait_for_candidates`]. Then take an
-/// [`Attempt`] from [`Self::next`], dial its request or reuse a connection to its agent, and report the result:
+/// [`Attempt`] from [`Self::next_attempt`], dial its request or reuse a connection to its agent, and report the result:
 ///
 /// | result | report with | then |
 /// |---|---|---|
 /// | a connection | [`Self::succeeded`] | done |
 /// | an HTTP response | [`Self::responded`] | done |
-/// | the dial has failed | [`Self::failed`] | `next` returns another agent or the error |
+/// | the dial has failed | [`Self::failed`] | `next_attempt` returns another agent or the error |
 /// | the target closed without a response | [`Self::dropped`] | the same |
 /// | the response did not begin in time | [`Self::timed_out`] | the same |
 ///
 /// No candidate is chosen twice, and the dials of all attempts share one deadline.
 #[derive(Debug)]
-pub(crate) struct Attempts<'a> {
+pub struct Attempts<'a> {
     balancer: &'a Balancer,
     backend: &'a Backend,
     /// The main and standby agents of the backend, or the agents that [`Self::with_agents`] has set instead.
@@ -79,9 +79,9 @@ pub(crate) struct Attempts<'a> {
 
 /// One agent's turn.
 #[derive(Debug)]
-pub(crate) struct Attempt {
+pub struct Attempt {
     /// The dial to make, unless there is a connection to its agent already.
-    pub(crate) request: DialRequest,
+    pub request: DialRequest,
     /// When the attempt began.
     started: Instant,
     /// Counts the attempt as load of its agent. `None` for a probe, and if the agent was not chosen among candidates,
@@ -115,19 +115,19 @@ impl<'a> Attempts<'a> {
     }
 
     /// Tries only these agents.
-    pub(crate) fn with_agents(mut self, choice: AgentChoice<'a>) -> Self {
+    pub fn with_agents(mut self, choice: AgentChoice<'a>) -> Self {
         self.choice = choice;
         self
     }
 
     /// Continues this trace in all attempts.
-    pub(crate) fn with_trace(mut self, trace: TraceContext) -> Self {
+    pub fn with_trace(mut self, trace: TraceContext) -> Self {
         self.trace = Some(trace);
         self
     }
 
     /// Sets the address of the client, and where it has arrived, for all attempts.
-    pub(crate) fn with_client(mut self, client: Option<IpAddr>, entry: DialEntry) -> Self {
+    pub fn with_client(mut self, client: Option<IpAddr>, entry: DialEntry) -> Self {
         self.sticky = client.filter(|_| self.backend.sticky);
         self.client = client;
         self.entry = entry;
@@ -139,7 +139,7 @@ impl<'a> Attempts<'a> {
     ///
     /// Each target has a share too, whose id includes the agent. `application` was built before an agent was chosen, so
     /// the code that opens the stream computes that id again.
-    pub(crate) fn with_application(mut self, application: Application) -> Self {
+    pub fn with_application(mut self, application: Application) -> Self {
         self.application = Some(application);
         self
     }
@@ -160,7 +160,7 @@ impl<'a> Attempts<'a> {
 
     /// Waits while this proxy is starting and has not learned of any main agent of the backend from its peers. Call it
     /// before the first attempt.
-    pub(crate) async fn wait_for_candidates(&mut self) {
+    pub async fn wait_for_candidates(&mut self) {
         let balancer = self.balancer;
         // A dial of a single named agent does its own waiting, when the router looks that agent up.
         if !balancer.join_wait.is_joining() || self.choice.only_agent().is_some() {
@@ -180,7 +180,7 @@ impl<'a> Attempts<'a> {
     }
 
     /// Returns the next agent to try, or the error for the client if there is none.
-    pub(crate) fn next(&mut self) -> Result<Attempt, FailedDial> {
+    pub fn next_attempt(&mut self) -> Result<Attempt, FailedDial> {
         let failure = match self.failure.take() {
             Some((error, false)) => return Err(error),
             failure => failure.map(|(error, _)| error),
@@ -311,7 +311,7 @@ impl<'a> Attempts<'a> {
 
     /// Like [`Self::succeeded`], for an HTTP response. A connection proves less, because a frozen target accepts those
     /// too.
-    pub(crate) fn responded(&self, attempt: Attempt) -> Option<LoadGuard> {
+    pub fn responded(&self, attempt: Attempt) -> Option<LoadGuard> {
         if let (Some(client), Some(load)) = (self.sticky, &attempt.load) {
             let stalls = &self.balancer.stalls;
             stalls.responded(load.agent(), self.site());
@@ -324,9 +324,9 @@ impl<'a> Attempts<'a> {
         self.succeeded(attempt)
     }
 
-    /// Reports a failure, and pauses the agent unless the cause is this proxy or this client. Call [`Self::next`]
+    /// Reports a failure, and pauses the agent unless the cause is this proxy or this client. Call [`Self::next_attempt`]
     /// afterwards only if the client's bytes may be sent again.
-    pub(crate) fn failed(&mut self, attempt: Attempt, error: FailedDial) {
+    pub fn failed(&mut self, attempt: Attempt, error: FailedDial) {
         let request = attempt.request;
         let load = attempt.load;
         let used = attempt.started.elapsed().min(request.deadline);
@@ -371,11 +371,11 @@ impl<'a> Attempts<'a> {
     /// all clients, and a target may drop a single request on purpose. The request therefore only counts as
     /// [unanswered](Self::unanswered).
     ///
-    /// [`Self::next`] then returns the agent for a repetition, if there is one. A sticky client moves only if that
+    /// [`Self::next_attempt`] then returns the agent for a repetition, if there is one. A sticky client moves only if that
     /// agent [responds](Self::responded).
     ///
     /// `is_sticky` is the setting of the backend. Unlike `self.sticky`, it also applies to a client without an address.
-    pub(crate) fn dropped(&mut self, attempt: Attempt, error: FailedDial, is_sticky: bool) {
+    pub fn dropped(&mut self, attempt: Attempt, error: FailedDial, is_sticky: bool) {
         // A request that two targets drop shows no fault of the second.
         if self.dropped_by.is_some() {
             self.failure = Some((error, false));
@@ -390,9 +390,9 @@ impl<'a> Attempts<'a> {
         }
     }
 
-    /// Reports that the response has not begun in the time `waited`. [`Self::next`] then returns the agent for a
+    /// Reports that the response has not begun in the time `waited`. [`Self::next_attempt`] then returns the agent for a
     /// repetition, if there is one. `is_sticky` is the setting of the backend.
-    pub(crate) fn timed_out(
+    pub fn timed_out(
         &mut self,
         mut attempt: Attempt,
         error: FailedDial,

@@ -42,11 +42,11 @@ struct UsageTables {
 }
 
 /// Counts as load of an agent until all its clones are dropped.
-pub(crate) type LoadGuard = Arc<AgentLoad>;
+pub type LoadGuard = Arc<AgentLoad>;
 
 /// One connection or request at an agent.
 #[derive(Debug)]
-pub(crate) struct AgentLoad {
+pub struct AgentLoad {
     usage: Arc<AgentUsage>,
     agent: NodeName,
 }

@@ -45,8 +45,8 @@ pub(crate) enum StreamPath {
 ///
 /// A report may still hold it after the stream has ended, so it refers to the meter only weakly.
 #[derive(Debug)]
-pub(crate) struct OpenStream {
-    pub(crate) request: DialRequest,
+pub struct OpenStream {
+    pub request: DialRequest,
     pub(crate) path: StreamPath,
     pub(crate) since: Instant,
     pub(in crate::router) meter: Weak<StreamMeter>,
@@ -107,7 +107,7 @@ impl StreamClient for OpenStream {
 }
 
 /// Returns the name under which the stalled streams of a client count together.
-pub(crate) fn client_name(principal: &Principal, address: Option<IpAddr>) -> String {
+pub fn client_name(principal: &Principal, address: Option<IpAddr>) -> String {
     match address.map(source_of) {
         Some(IpAddr::V6(network)) => format!("{principal} from {network}/64"),
         Some(address) => format!("{principal} from {address}"),

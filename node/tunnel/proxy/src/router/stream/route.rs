@@ -24,7 +24,7 @@ const SMALL_UPLOAD_BYTES: u64 = 16 << 10;
 
 /// The route of a stream. Its first hop is measured continuously, and the others when the stream was dialled.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct StreamRoute {
+pub struct StreamRoute {
     /// The first hop, and the agent. A socket of this proxy has neither.
     pub(in crate::router) hop: Option<(NextHop, AgentName)>,
     /// The round-trip time from the end of the first hop to the agent. `None` if the first hop ends at the agent.
@@ -32,7 +32,7 @@ pub(crate) struct StreamRoute {
     /// The rate towards the agent that the next proxy has reported, if any.
     onward_bytes_per_second: Option<u32>,
     /// The address of the target, if this proxy has connected to it itself.
-    pub(crate) direct_peer: Option<SocketAddr>,
+    pub direct_peer: Option<SocketAddr>,
 }
 
 impl StreamRoute {
@@ -71,14 +71,14 @@ impl StreamRoute {
     }
 
     /// Whether the first hop is silent, or is a peer that reports the agent as silent.
-    pub(crate) fn is_silent(&self) -> bool {
+    pub fn is_silent(&self) -> bool {
         self.hop
             .as_ref()
             .is_some_and(|(hop, agent)| hop.is_silent(agent))
     }
 
     /// Waits until the silence ends or `time` has passed. Returns whether it lasts.
-    pub(crate) async fn stays_silent_for(&self, time: Duration) -> bool {
+    pub async fn stays_silent_for(&self, time: Duration) -> bool {
         let ended = async {
             while self.is_silent() {
                 sleep(LOOK_INTERVAL).await;
@@ -88,20 +88,20 @@ impl StreamRoute {
     }
 
     /// The round-trip time to the agent.
-    pub(crate) fn rtt(&self) -> Duration {
+    pub fn rtt(&self) -> Duration {
         self.first_hop().map_or(Duration::ZERO, NextHop::rtt) + self.onward_rtt.unwrap_or_default()
     }
 
     /// Whether no packets arrive on the first hop, because it is silent or closed. Unlike [`Self::is_silent`], this
     /// ignores what a peer reports about the agent.
-    pub(crate) fn is_down(&self) -> bool {
+    pub fn is_down(&self) -> bool {
         let connection = self.first_hop().map(NextHop::connection);
         connection.is_some_and(|connection| connection.is_silent() || !connection.is_open())
     }
 
     /// The time that the slowest hop needs for `bytes`; `None` if its rate is unknown. The HTTP ingress uses it to tell
     /// the time in the tunnel from the time at the target.
-    pub(crate) fn upload_time(&self, bytes: u64) -> Option<Duration> {
+    pub fn upload_time(&self, bytes: u64) -> Option<Duration> {
         let Some(hop) = self.first_hop().filter(|_| bytes > SMALL_UPLOAD_BYTES) else {
             return Some(Duration::ZERO);
         };

@@ -11,7 +11,7 @@ use mesh_io::changes::{Changes, Watcher};
 
 /// Counts the waiting dials of a proxy.
 #[derive(Debug, Default)]
-pub(crate) struct StreamWaits {
+pub struct StreamWaits {
     count: AtomicUsize,
     began: Changes,
 }
@@ -21,12 +21,12 @@ struct Waiting<'a>(&'a AtomicUsize);
 
 impl StreamWaits {
     /// Whether any dial is waiting.
-    pub(crate) fn any(&self) -> bool {
+    pub fn any(&self) -> bool {
         self.count.load(Ordering::Relaxed) > 0
     }
 
     /// Returns a watcher that is notified when [`Self::any`] becomes true.
-    pub(crate) fn watch(&self) -> Watcher {
+    pub fn watch(&self) -> Watcher {
         self.began.watch()
     }
 
