@@ -1,4 +1,7 @@
 //! Authentication of users by token.
+//!
+//! [`by_token`] and [`at_site`] decide, and only read the request. Afterwards [`AcceptedToken::remove_from`] and
+//! [`remove_tokens`] change its headers, so that the target receives no token.
 
 use http::header::{AUTHORIZATION, COOKIE, ORIGIN};
 use http::{HeaderMap, HeaderValue, Method};
@@ -22,13 +25,39 @@ const PROOF_COOKIE: &str = "__Host-mesh-token=";
 pub(super) struct AcceptedToken {
     pub(super) principal: Principal,
     pub(super) digest: Digest,
+    carrier: Carrier,
+}
+
+/// The headers in which a request has carried its token.
+#[derive(Debug, Clone, Copy)]
+enum Carrier {
+    /// `X-Mesh-Token`. An `Authorization` beside it is meant for the target.
+    TokenHeader,
+    /// `Authorization`, as a bearer token or as a password.
+    Authorization,
+    /// `X-Mesh-Token`, while the password in `Authorization` is a valid token too.
+    Both,
+    /// The cookie with a proof. The request's `Authorization` is meant for the target.
+    Proof,
 }
 
 impl AcceptedToken {
-    fn of(found: Option<(Digest, &TokenName)>) -> Result<Self, AuthError> {
-        let (digest, name) = found.ok_or(AuthError::Unknown)?;
-        let principal = Principal::Token(name.clone());
-        Ok(Self { principal, digest })
+    fn new((digest, name): (Digest, &TokenName), carrier: Carrier) -> Self {
+        Self {
+            principal: Principal::Token(name.clone()),
+            digest,
+            carrier,
+        }
+    }
+
+    /// Removes the headers that have carried the token. [`remove_tokens`] removes the cookie.
+    pub(super) fn remove_from(&self, headers: &mut HeaderMap) {
+        if matches!(self.carrier, Carrier::TokenHeader | Carrier::Both) {
+            headers.remove(TOKEN_HEADER);
+        }
+        if matches!(self.carrier, Carrier::Authorization | Carrier::Both) {
+            headers.remove(AUTHORIZATION);
+        }
     }
 }
 
@@ -76,108 +105,126 @@ impl AuthError {
     }
 }
 
-/// Returns the request's token, and removes it, so that the target does not
-/// receive it.
-///
-/// `Authorization` is used only without an `X-Mesh-Token`, and is otherwise forwarded to the target.
+/// Finds the token in `X-Mesh-Token` or, only without that header, the bearer token in `Authorization`.
 ///
 /// # Errors
-/// Returns [`AuthError`] if the token is missing or unknown. The headers are then unchanged.
+/// Returns [`AuthError`] if the token is missing or unknown.
 pub(super) fn by_token(
     tokens: &TokenTable,
-    headers: &mut HeaderMap,
+    headers: &HeaderMap,
 ) -> Result<AcceptedToken, AuthError> {
-    let token = web::presented_token(headers).ok_or(AuthError::Missing)?;
-    let token = AcceptedToken::of(tokens.find(token))?;
-    if headers.remove(TOKEN_HEADER).is_none() {
-        headers.remove(AUTHORIZATION);
-    }
-    Ok(token)
+    let presented = web::presented_token(headers).ok_or(AuthError::Missing)?;
+    let found = tokens.find(presented).ok_or(AuthError::Unknown)?;
+    let carrier = if headers.contains_key(TOKEN_HEADER) {
+        Carrier::TokenHeader
+    } else {
+        Carrier::Authorization
+    };
+    Ok(AcceptedToken::new(found, carrier))
 }
 
-/// Like [`by_token_or_password`], for a site of the name `host`. Also returns a `Set-Cookie` for the response.
+/// Like [`by_token`], for a site of the name `host`, which browsers use too. Also returns a `Set-Cookie` for the
+/// response.
 ///
-/// The `Authorization` of an application replaces the password that a browser has stored. A browser therefore gets a
-/// cookie with a proof of its token, which counts beside such a field.
+/// The first row that fits the request decides:
+///
+/// | the request has | accepted | from a page of another site |
+/// |---|---|---|
+/// | `X-Mesh-Token` | its token | accepted |
+/// | a password in `Authorization` | a token as the password, or else a proof | refused, without a comparison |
+/// | a known bearer token | that token | accepted |
+/// | any other `Authorization` | a proof | refused |
+///
+/// A browser adds its stored password and its cookies to requests by itself, which is why they do not count for other
+/// sites. The `Authorization` of an application replaces that password. A browser therefore gets a cookie with a *proof*
+/// of its token, which counts only beside such a header.
+///
+/// # Errors
+/// Returns [`AuthError`] if no row accepts the request.
 pub(super) fn at_site(
     tokens: &TokenTable,
     host: &str,
     method: &Method,
-    headers: &mut HeaderMap,
+    headers: &HeaderMap,
     is_own_origin: impl Fn(&HeaderValue) -> bool,
 ) -> Result<(AcceptedToken, Option<HeaderValue>), AuthError> {
-    let is_page = headers
-        .get("sec-fetch-dest")
-        .is_some_and(|destination| destination == "document");
-    let password = is_page.then(|| web::browser_password(headers)).flatten();
-    match by_token_or_password(tokens, method, headers, &is_own_origin) {
-        Ok(token) => {
-            let cookie = password
-                .filter(|password| tokens.matches(password).is_some())
-                .map(|password| TokenTable::proof(&password, host))
-                .filter(|proof| presented_proof(headers) != Some(proof.as_bytes()))
-                .map(|proof| {
-                    format!("{PROOF_COOKIE}{proof}; Path=/; Secure; HttpOnly; SameSite=Strict")
-                });
-            Ok((token, cookie.and_then(|cookie| cookie.try_into().ok())))
+    let is_cross_site = || is_cross_site(method, headers, &is_own_origin);
+    let password = web::browser_password(headers);
+    let of_password = password.as_ref().and_then(|password| tokens.find(password));
+    let proven = |proof| {
+        let found = tokens.matches_proof(proof, host);
+        found.map(|found| AcceptedToken::new(found, Carrier::Proof))
+    };
+
+    let token = if headers.contains_key(TOKEN_HEADER) {
+        let mut token = by_token(tokens, headers)?;
+        if of_password.is_some() {
+            token.carrier = Carrier::Both;
         }
-        Err(error)
-            if headers.contains_key(TOKEN_HEADER) || !headers.contains_key(AUTHORIZATION) =>
-        {
-            Err(error)
+        token
+    } else if password.is_some() {
+        if is_cross_site() {
+            return Err(AuthError::CrossSite);
         }
-        Err(error) => {
+        of_password
+            .map(|found| AcceptedToken::new(found, Carrier::Authorization))
+            .or_else(|| presented_proof(headers).and_then(proven))
+            .ok_or(AuthError::Unknown)?
+    } else if headers.contains_key(AUTHORIZATION) {
+        by_token(tokens, headers).or_else(|error| {
             let proof = presented_proof(headers).ok_or(error)?;
-            let found = tokens.matches_proof(proof, host);
-            // A token that was compared must be reported as unknown, or guesses would not be logged as such.
-            let is_guess = error == AuthError::Unknown && found.is_none();
-            if !is_guess && is_cross_site(method, headers, is_own_origin) {
-                return Err(AuthError::CrossSite);
+            match proven(proof) {
+                // A bearer token was compared. It must be reported as unknown, or guesses would not be logged as such.
+                None if error == AuthError::Unknown => Err(AuthError::Unknown),
+                _ if is_cross_site() => Err(AuthError::CrossSite),
+                token => token.ok_or(AuthError::Unknown),
             }
-            Ok((AcceptedToken::of(found)?, None))
-        }
+        })?
+    } else {
+        return Err(AuthError::Missing);
+    };
+
+    let valid_password = password.filter(|_| of_password.is_some());
+    let cookie = valid_password.and_then(|password| proof_cookie(&password, host, headers));
+    Ok((token, cookie))
+}
+
+/// Whether a page of another origin has caused the request, other than by a link.
+pub(super) fn is_cross_site(
+    method: &Method,
+    headers: &HeaderMap,
+    is_own_origin: impl Fn(&HeaderValue) -> bool,
+) -> bool {
+    let site = headers.get("sec-fetch-site");
+    let origin = headers.get(ORIGIN);
+    let is_own = site.is_some_and(|site| site == "same-origin" || site == "none")
+        || origin.is_some_and(is_own_origin);
+    let is_link = method == Method::GET && is_for_page(headers);
+    (site.is_some() || origin.is_some()) && !is_own && !is_link
+}
+
+/// Returns the `Set-Cookie` with the proof of `token`, if the request is for a page and lacks that proof.
+fn proof_cookie(token: &[u8], host: &str, headers: &HeaderMap) -> Option<HeaderValue> {
+    if !is_for_page(headers) {
+        return None;
     }
+    let proof = TokenTable::proof(token, host);
+    if presented_proof(headers) == Some(proof.as_bytes()) {
+        return None;
+    }
+    let cookie = format!("{PROOF_COOKIE}{proof}; Path=/; Secure; HttpOnly; SameSite=Strict");
+    cookie.try_into().ok()
+}
+
+/// Whether a browser will show the response as a page of its own, and not in a frame.
+fn is_for_page(headers: &HeaderMap) -> bool {
+    headers
+        .get("sec-fetch-dest")
+        .is_some_and(|destination| destination == "document")
 }
 
 fn presented_proof(headers: &HeaderMap) -> Option<&[u8]> {
     web::cookies(headers).find_map(|cookie| cookie.strip_prefix(PROOF_COOKIE.as_bytes()))
-}
-
-fn remove_own_cookies(headers: &mut HeaderMap) {
-    let is_own = |cookie: &[u8]| cookie.starts_with(COOKIE_PREFIX.as_bytes());
-    if !web::cookies(headers).any(is_own) {
-        return;
-    }
-    let others = web::cookies(headers).filter(|cookie| !is_own(cookie));
-    let others = HeaderValue::try_from(others.collect::<Vec<_>>().join(&b"; "[..]));
-    match others.ok().filter(|others| !others.is_empty()) {
-        Some(others) => headers.insert(COOKIE, others),
-        None => headers.remove(COOKIE),
-    };
-}
-
-/// Like [`by_token`], but also accepts the token as the password of Basic authentication.
-fn by_token_or_password(
-    tokens: &TokenTable,
-    method: &Method,
-    headers: &mut HeaderMap,
-    is_own_origin: impl Fn(&HeaderValue) -> bool,
-) -> Result<AcceptedToken, AuthError> {
-    let Some(password) = web::browser_password(headers) else {
-        return by_token(tokens, headers);
-    };
-    let found = tokens.find(&password);
-    let token = if headers.contains_key(TOKEN_HEADER) {
-        by_token(tokens, headers)?
-    } else if is_cross_site(method, headers, is_own_origin) {
-        return Err(AuthError::CrossSite);
-    } else {
-        AcceptedToken::of(found)?
-    };
-    if found.is_some() {
-        headers.remove(AUTHORIZATION);
-    }
-    Ok(token)
 }
 
 /// Removes each `Authorization` that contains a token of one of `auths`, and the proxy's own cookies, whether or not
@@ -198,9 +245,9 @@ pub(super) fn remove_tokens<'a>(
     tables.dedup_by(|one, other| std::ptr::eq(*one, *other));
     headers.remove(AUTHORIZATION);
     for value in values {
-        let field = HeaderMap::from_iter([(AUTHORIZATION, value.clone())]);
-        let password = web::browser_password(&field);
-        let secret = password.as_deref().or(web::presented_token(&field));
+        let header = HeaderMap::from_iter([(AUTHORIZATION, value.clone())]);
+        let password = web::browser_password(&header);
+        let secret = password.as_deref().or(web::presented_token(&header));
         let is_token = secret.is_some_and(|secret| TokenTable::any_matches(&tables, secret));
         if !is_token {
             headers.append(AUTHORIZATION, value);
@@ -208,20 +255,17 @@ pub(super) fn remove_tokens<'a>(
     }
 }
 
-/// Whether a page of another origin has caused the request, other than by a link.
-pub(super) fn is_cross_site(
-    method: &Method,
-    headers: &HeaderMap,
-    is_own_origin: impl Fn(&HeaderValue) -> bool,
-) -> bool {
-    let (site, origin) = (headers.get("sec-fetch-site"), headers.get(ORIGIN));
-    let is_own = site.is_some_and(|site| site == "same-origin" || site == "none")
-        || origin.is_some_and(is_own_origin);
-    let is_link = method == Method::GET
-        && headers
-            .get("sec-fetch-dest")
-            .is_some_and(|destination| destination == "document");
-    (site.is_some() || origin.is_some()) && !is_own && !is_link
+fn remove_own_cookies(headers: &mut HeaderMap) {
+    let is_own = |cookie: &[u8]| cookie.starts_with(COOKIE_PREFIX.as_bytes());
+    if !web::cookies(headers).any(is_own) {
+        return;
+    }
+    let others = web::cookies(headers).filter(|cookie| !is_own(cookie));
+    let others = HeaderValue::try_from(others.collect::<Vec<_>>().join(&b"; "[..]));
+    match others.ok().filter(|others| !others.is_empty()) {
+        Some(others) => headers.insert(COOKIE, others),
+        None => headers.remove(COOKIE),
+    };
 }
 
 #[cfg(test)]
@@ -231,6 +275,87 @@ mod tests {
     use super::*;
 
     const TOKEN: &str = "0123456789abcdef0123";
+    const HOST: &str = "app.example.com";
+
+    #[test]
+    fn each_kind_of_credentials_at_a_site() {
+        use AuthError::{CrossSite, Missing, Unknown};
+
+        let tokens = TokenTable::from_text(&format!("ci:{TOKEN}\n")).unwrap();
+        let basic = |password: &str| {
+            let credentials = format!("any:{password}");
+            format!(
+                "Basic {}",
+                data_encoding::BASE64.encode(credentials.as_bytes())
+            )
+        };
+        let password = &*basic(TOKEN);
+        let other_password = &*basic("other");
+        let bearer = &*format!("Bearer {TOKEN}");
+        let cookie = |host| {
+            format!(
+                "{PROOF_COOKIE}{}",
+                TokenTable::proof(TOKEN.as_bytes(), host)
+            )
+        };
+        let proof = &*cookie(HOST);
+        let other_proof = &*cookie("other.example.com");
+        // Whether the target receives `Authorization`, and whether a cookie is set.
+        let passed_on = Ok((true, false));
+        let removed = Ok((false, false));
+        let with_cookie = Ok((false, true));
+
+        // `X-Mesh-Token`, `Authorization` and `Cookie`; the results for a page of this site and of another one.
+        for (token, authorization, cookie, own, cross) in [
+            ("", "", "", Err(Missing), Err(Missing)),
+            ("", "", proof, Err(Missing), Err(Missing)),
+            (TOKEN, other_password, "", passed_on, passed_on),
+            (TOKEN, password, "", with_cookie, with_cookie),
+            ("wrong", password, proof, Err(Unknown), Err(Unknown)),
+            ("", password, "", with_cookie, Err(CrossSite)),
+            ("", password, other_proof, with_cookie, Err(CrossSite)),
+            ("", password, proof, removed, Err(CrossSite)),
+            ("", other_password, "", Err(Unknown), Err(CrossSite)),
+            (
+                "",
+                other_password,
+                other_proof,
+                Err(Unknown),
+                Err(CrossSite),
+            ),
+            ("", other_password, proof, passed_on, Err(CrossSite)),
+            ("", bearer, "", removed, removed),
+            ("", "Bearer other", "", Err(Unknown), Err(Unknown)),
+            ("", "Bearer other", other_proof, Err(Unknown), Err(Unknown)),
+            ("", "Bearer other", proof, passed_on, Err(CrossSite)),
+            ("", "Negotiate x", "", Err(Missing), Err(Missing)),
+            ("", "Negotiate x", other_proof, Err(Unknown), Err(CrossSite)),
+            ("", "Negotiate x", proof, passed_on, Err(CrossSite)),
+        ] {
+            for (site, expected) in [("same-origin", own), ("cross-site", cross)] {
+                let mut headers = HeaderMap::new();
+                for (name, value) in [
+                    (TOKEN_HEADER, token),
+                    ("authorization", authorization),
+                    ("cookie", cookie),
+                    ("sec-fetch-site", site),
+                    ("sec-fetch-dest", "document"),
+                ] {
+                    if !value.is_empty() {
+                        headers.insert(name, value.parse().unwrap());
+                    }
+                }
+                let found = at_site(&tokens, HOST, &Method::POST, &headers, |_| false);
+                let found = found.map(|(accepted, set_cookie)| {
+                    let mut forwarded = headers.clone();
+                    accepted.remove_from(&mut forwarded);
+                    assert!(!forwarded.contains_key(TOKEN_HEADER));
+                    (forwarded.contains_key(AUTHORIZATION), set_cookie.is_some())
+                });
+                assert_eq!(found, expected, "{headers:?}");
+            }
+        }
+    }
 
     #[test]
     fn passwords_do_not_count_for_pages_of_other_sites() {
@@ -261,8 +386,8 @@ mod tests {
                         headers.insert(name, value.parse().unwrap());
                     }
                 }
-                let found =
-                    by_token_or_password(&tokens, &method, &mut headers, |origin| origin == "own");
+                let found = at_site(&tokens, HOST, &method, &headers, |origin| origin == "own")
+                    .inspect(|(token, _)| token.remove_from(&mut headers));
                 assert_eq!(
                     found.is_ok(),
                     counts && password == TOKEN,
@@ -321,7 +446,9 @@ mod tests {
                     headers.insert(name, value.parse().unwrap());
                 }
             }
-            let found = by_token(&tokens, &mut headers).map(|token| token.principal);
+            let found = by_token(&tokens, &headers)
+                .inspect(|token| token.remove_from(&mut headers))
+                .map(|token| token.principal);
             let expected = result.map(|()| Principal::Token("ci".parse().unwrap()));
             assert_eq!(found, expected, "{mesh:?} {authorization:?}");
             assert_eq!(

@@ -247,8 +247,9 @@ impl Lookup<'_> {
         let mut admission = self.admission(&settings.config.auth);
         let actor = match &settings.config.auth {
             IngressAuth::Tokens(tokens) => {
-                let token = auth::by_token(tokens, request.headers_mut())
+                let token = auth::by_token(tokens, request.headers())
                     .map_err(ErrorResponse::unauthorized)?;
+                token.remove_from(request.headers_mut());
                 admission.token = Some(token.digest);
                 token.principal.into()
             }

@@ -54,13 +54,18 @@ impl Lookup<'_> {
         name: &str,
         admission: &mut RequestAdmission,
     ) -> Result<(Actor, Option<HeaderValue>), ErrorResponse> {
-        let method = request.method().clone();
-        auth::at_site(tokens, name, &method, request.headers_mut(), |origin| {
-            self.client.is_own_origin(origin)
-        })
-        .inspect(|(token, _)| admission.token = Some(token.digest))
-        .map(|(token, cookie)| (token.principal.into(), cookie))
-        .map_err(|error| ErrorResponse::unauthorized_at_site(error, request.uri().path()))
+        let is_own_origin = |origin: &HeaderValue| self.client.is_own_origin(origin);
+        let (token, cookie) = auth::at_site(
+            tokens,
+            name,
+            request.method(),
+            request.headers(),
+            is_own_origin,
+        )
+        .map_err(|error| ErrorResponse::unauthorized_at_site(error, request.uri().path()))?;
+        token.remove_from(request.headers_mut());
+        admission.token = Some(token.digest);
+        Ok((token.principal.into(), cookie))
     }
 
     /// Returns the principal of a client with the certificate of a user of this cluster.

@@ -64,12 +64,14 @@ impl Lookup<'_> {
             else {
                 return Err(ErrorResponse::protected_below());
             };
-            let mut headers = request.headers().clone();
-            let (token, _) =
-                auth::at_site(tokens, name, request.method(), &mut headers, |origin| {
-                    self.client.is_own_origin(origin)
-                })
-                .map_err(|error| ErrorResponse::protected_below().caused_by(error))?;
+            let (token, _) = auth::at_site(
+                tokens,
+                name,
+                request.method(),
+                request.headers(),
+                |origin| self.client.is_own_origin(origin),
+            )
+            .map_err(|error| ErrorResponse::protected_below().caused_by(error))?;
             accepted = Some(token);
         }
         Ok(accepted)
