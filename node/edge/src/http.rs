@@ -7,14 +7,14 @@
 //! | `challenge` | the HTTP-01 challenges of ACME |
 //! | `route` | authenticates a request, and finds its target |
 //! | `limits` | the part of the connections that one site may take; `requests_max` and `response_timeout` |
-//! | `login`, `login_client` | `forward_auth`: its header fields, and the connections to login services |
+//! | `login`, `login_client` | `forward_auth`: its headers, and the connections to login services |
 //! | `sso` | `auth.sso`: the login of visitors, and their tickets |
 //! | `path` | the parser for `/client/…` |
 //! | `site_path` | paths of sites: ambiguous ones, and `target_path` |
-//! | `webdav` | the URLs in the header fields of WebDAV |
+//! | `webdav` | the URLs in the headers of WebDAV |
 //! | `preflight` | CORS preflights, which have no credentials |
 //! | `hosts` | the host names of an ingress |
-//! | `headers` | conversion of header fields |
+//! | `headers` | conversion of headers |
 //! | `caching` | keeps protected responses out of shared caches |
 //! | `forwarded` | the client behind trusted proxies; `Forwarded` and `X-Forwarded-*` |
 //! | `respond` | responses of the proxy itself |

@@ -181,7 +181,7 @@ impl From<Error> for AcmeFailure {
     }
 }
 
-/// Returns the seconds from `now`, in Unix seconds, to the time in a `Retry-After` field.
+/// Returns the seconds from `now`, in Unix seconds, to the time in a `Retry-After` header.
 pub(super) fn parse_retry_after(value: &str, now: u64) -> Option<u64> {
     let secs = if !value.is_empty() && value.bytes().all(|byte| byte.is_ascii_digit()) {
         value.parse().unwrap_or(u64::MAX)

@@ -92,7 +92,7 @@ impl DirectoryClient {
         let retry_after = headers
             .remove(header::RETRY_AFTER)
             .and_then(|value| parse_retry_after(value.to_str().ok()?, self.clock.unix_seconds()));
-        // The ACME client reads this field when it polls, and panics if the time overflows.
+        // The ACME client reads this header when it polls, and panics if the time overflows.
         headers.extend(retry_after.map(|secs| (header::RETRY_AFTER, HeaderValue::from(secs))));
         match AcmeFailure::from_response(url, response.status(), retry_after, response.body()) {
             Some(failure) => Err(failure),

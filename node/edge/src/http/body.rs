@@ -15,7 +15,7 @@ use mesh_link::quic::StreamError;
 
 use super::access::AccessLogEntry;
 use super::forwarded;
-use super::login::IdentityFields;
+use super::login::IdentityHeaders;
 
 const LOG_TARGET: &str = "node::proxy::ingress::http::body";
 
@@ -46,7 +46,7 @@ pub(super) struct UserBody {
     read_ahead: VecDeque<Frame<Bytes>>,
     /// `None` if no more frames follow, as in a repeated request.
     inner: Option<ReceivedBody>,
-    removed_trailers: IdentityFields,
+    removed_trailers: IdentityHeaders,
     access: Arc<AccessLogEntry>,
 }
 
@@ -55,12 +55,12 @@ impl UserBody {
         Self {
             read_ahead: VecDeque::new(),
             inner,
-            removed_trailers: IdentityFields::default(),
+            removed_trailers: IdentityHeaders::default(),
             access,
         }
     }
 
-    pub(super) fn without_trailers(self, removed_trailers: IdentityFields) -> Self {
+    pub(super) fn without_trailers(self, removed_trailers: IdentityHeaders) -> Self {
         Self {
             removed_trailers,
             ..self
@@ -122,7 +122,7 @@ impl Body for UserBody {
         {
             this.removed_trailers.remove_from(trailers);
             // Some servers merge trailers into the header, and a proxy in front does not overwrite them.
-            forwarded::remove_fields(trailers);
+            forwarded::remove_headers(trailers);
         }
         if frame.is_none() && this.access.may_cut_body() {
             return Poll::Ready(Some(Err(UserBodyError::Closed)));

@@ -9,7 +9,7 @@ use mesh_config::HeaderEdits;
 
 use super::headers;
 
-/// The directives that let a shared cache store a response. With a list of fields, `private` is one of them.
+/// The directives that let a shared cache store a response. With a list of headers, `private` is one of them.
 const SHARING_DIRECTIVES: [&str; 3] = ["public", "s-maxage", "private"];
 
 /// The directives with which a shared cache does not answer without the origin.
@@ -27,7 +27,7 @@ pub(super) fn protect(headers: &mut HeaderMap, edits: Option<&HeaderEdits>) {
     if directives(headers, &CACHE_CONTROL)
         .any(|directive| is_among(directive, &FORBIDDING_DIRECTIVES))
     {
-        remove_overriding_fields(headers, edits);
+        remove_overriding_headers(headers, edits);
     }
 }
 
@@ -78,8 +78,8 @@ fn remove_sharing_directives(headers: &mut HeaderMap) {
     headers.insert(CACHE_CONTROL, value);
 }
 
-/// Removes the fields that some caches obey instead of `Cache-Control`, unless the site has set them.
-fn remove_overriding_fields(headers: &mut HeaderMap, edits: Option<&HeaderEdits>) {
+/// Removes the headers that some caches obey instead of `Cache-Control`, unless the site has set them.
+fn remove_overriding_headers(headers: &mut HeaderMap, edits: Option<&HeaderEdits>) {
     let names: Vec<HeaderName> = headers
         .keys()
         .filter(|name| overrides_cache_control(name) && !is_edited(edits, name))
@@ -107,8 +107,8 @@ fn join(directives: &[&[u8]]) -> HeaderValue {
     HeaderValue::from_bytes(&directives.join(&b", "[..])).unwrap_or(HeaderValue::from_static(""))
 }
 
-/// The named fields are those of nginx, of Varnish, Squid and several CDNs, and of Akamai. Varnish ignores `private`
-/// beside any `Surrogate-Control`. The suffix is that of targeted fields, such as `CDN-Cache-Control` (RFC 9213).
+/// The named headers are those of nginx, of Varnish, Squid and several CDNs, and of Akamai. Varnish ignores `private`
+/// beside any `Surrogate-Control`. The suffix is that of targeted headers, such as `CDN-Cache-Control` (RFC 9213).
 fn overrides_cache_control(name: &HeaderName) -> bool {
     let name = name.as_str();
     matches!(
@@ -127,7 +127,7 @@ fn is_among(text: &[u8], names: &[&str]) -> bool {
         .any(|name| text.eq_ignore_ascii_case(name.as_bytes()))
 }
 
-/// Returns the directives of all fields with this name, with their arguments.
+/// Returns the directives of all headers with this name, with their arguments.
 fn directives<'a>(
     headers: &'a HeaderMap,
     name: &HeaderName,

@@ -98,7 +98,7 @@ impl UserConnection {
 }
 
 enum LoginResult {
-    /// Has the fields for the target, and the cookies for the user.
+    /// Has the headers for the target, and the cookies for the user.
     Accepted(HeaderMap, Vec<HeaderValue>),
     /// Has the response for the user.
     Rejected(Response<Bytes>),
@@ -276,7 +276,7 @@ impl Server {
             return Err(Box::pin(step.answer(&self.ingress, access)).await);
         }
         if let Some(visitor) = &route.visitor {
-            return Ok(LoginResult::Accepted(visitor.fields.clone(), Vec::new()));
+            return Ok(LoginResult::Accepted(visitor.headers.clone(), Vec::new()));
         }
         self.check_login(route, access).await
     }
@@ -294,7 +294,7 @@ impl Server {
         let answer = Box::pin(self.login.query(query)).await?;
         Ok(if answer.status().is_success() {
             let cookies = answer.headers().get_all(SET_COOKIE).iter().cloned();
-            LoginResult::Accepted(query.copied_fields(answer.headers()), cookies.collect())
+            LoginResult::Accepted(query.copied_headers(answer.headers()), cookies.collect())
         } else {
             if let Some(secret) = query.refused_secret(answer.status()) {
                 self.refused_logins.record(&access.refused_login(secret));
@@ -327,7 +327,7 @@ impl Server {
         // The extensions stay, because they contain the original case of header names.
         let (mut head, body) = request.into_parts();
         let mut body = UserBody::new(Some(body), access.clone())
-            .without_trailers(route.identity_fields.clone());
+            .without_trailers(route.identity_headers.clone());
         if version == Version::HTTP_2 && !uses_http2 {
             add_length(&mut head.headers, &mut body).await?;
         }
@@ -410,31 +410,33 @@ fn to_target(
         prefix: &route.prefix,
         adds_via: route.site.is_none(),
     };
-    let fields = &mut head.headers;
-    route.identity_fields.remove_from(fields);
+    let headers = &mut head.headers;
+    route.identity_headers.remove_from(headers);
     let has_target_origin =
-        headers::to_target(fields, &arrival, route.host.clone(), upgrade, has_body);
+        headers::to_target(headers, &arrival, route.host.clone(), upgrade, has_body);
     route
         .mapping
-        .map_referer(fields, &route.client, route.scheme);
+        .map_referer(headers, &route.client, route.scheme);
     if route.site.is_some()
         && has_target_origin
         && !head.method.is_safe()
         && route.scheme != route.client.scheme
     {
-        headers::adapt_to_django(fields, &route.host);
+        headers::adapt_to_django(headers, &route.host);
     }
     // HTTP/2 needs no length, but some HTTP/1 servers answer 411 without one.
     if !has_body
         && head.version == Version::HTTP_2
         && [Method::POST, Method::PUT, Method::PATCH].contains(&head.method)
     {
-        fields.entry(CONTENT_LENGTH).or_insert(HeaderValue::from(0));
+        headers
+            .entry(CONTENT_LENGTH)
+            .or_insert(HeaderValue::from(0));
     }
-    // After the conversion, so that the client's `Connection` cannot remove these fields.
-    fields.extend(identity);
+    // After the conversion, so that the client's `Connection` cannot remove these headers.
+    headers.extend(identity);
     if let Some(edits) = &route.request_headers {
-        edits.apply(fields, route.client.address);
+        edits.apply(headers, route.client.address);
     }
     head.uri = Uri::from(route.path.clone());
     head.version = Version::HTTP_11;

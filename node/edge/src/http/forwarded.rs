@@ -1,4 +1,4 @@
-//! The client of a request, which may be behind trusted proxies, and the header fields that describe it to the target.
+//! The client of a request, which may be behind trusted proxies, and the headers that describe it to the target.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -15,8 +15,8 @@ const X_FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto
 const X_FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 const X_FORWARDED_PREFIX: HeaderName = HeaderName::from_static("x-forwarded-prefix");
 
-/// The fields besides `X-Forwarded-*` from which applications and their libraries take the client's address.
-const ADDRESS_FIELDS: [&str; 32] = [
+/// The headers besides `X-Forwarded-*` from which applications and their libraries take the client's address.
+const ADDRESS_HEADERS: [&str; 32] = [
     "cf-connecting-ip",
     "cf-connecting-ipv6",
     "cf-pseudo-ipv4",
@@ -67,7 +67,7 @@ pub(super) struct Client {
     sender: Sender,
 }
 
-/// The role of the peer, which decides whether the forwarded fields of its request are kept.
+/// The role of the peer, which decides whether the forwarded headers of its request are kept.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Sender {
     Client,
@@ -90,7 +90,7 @@ impl Client {
         }
     }
 
-    /// Takes the client from the forwarded fields if the peer is one of `proxies`.
+    /// Takes the client from the forwarded headers if the peer is one of `proxies`.
     pub(super) fn apply_trusted_proxies(&mut self, proxies: &[IpNet], headers: &HeaderMap) {
         let is_trusted = |address: Option<IpAddr>| {
             address.is_some_and(|address| proxies.iter().any(|network| network.contains(&address)))
@@ -136,7 +136,7 @@ impl Client {
 
     /// Whether the client is on this host. A proxy on this host, trusted or not, may serve any client.
     pub(super) fn is_local(&self, headers: &HeaderMap) -> bool {
-        self.peer.is_some_and(|peer| peer.is_loopback()) && !headers.keys().any(is_forwarded_field)
+        self.peer.is_some_and(|peer| peer.is_loopback()) && !headers.keys().any(is_forwarded_header)
     }
 
     /// Whether `address` is that of a trusted proxy which has named no client, and so represents all its clients.
@@ -161,14 +161,14 @@ impl Client {
         })
     }
 
-    /// Removes the forwarded fields that a client may have chosen, and writes `Forwarded` and `X-Forwarded-*`. An empty
+    /// Removes the forwarded headers that a client may have chosen, and writes `Forwarded` and `X-Forwarded-*`. An empty
     /// `prefix` is not sent.
-    pub(super) fn write_fields(&self, headers: &mut HeaderMap, prefix: &str) {
+    pub(super) fn write_headers(&self, headers: &mut HeaderMap, prefix: &str) {
         match self.sender {
-            Sender::Client => remove_fields(headers),
+            Sender::Client => remove_headers(headers),
             // A proxy overwrites only the usual spelling, so any other is from its client.
             Sender::Front | Sender::FrontForClient => remove_if(headers, |name| {
-                is_forwarded_field(name) && (name == FORWARDED || has_unusual_separator(name))
+                is_forwarded_header(name) && (name == FORWARDED || has_unusual_separator(name))
             }),
         }
         if self.sender == Sender::FrontForClient {
@@ -195,12 +195,12 @@ impl Client {
         }
     }
 
-    /// A proxy passes on the address fields that it does not know, so only those that name its client may stay.
+    /// A proxy passes on the address headers that it does not know, so only those that name its client may stay.
     fn remove_other_addresses(&self, headers: &mut HeaderMap) {
         let is_client = |value: &HeaderValue| {
             self.address.is_some() && value.to_str().ok().and_then(parse_address) == self.address
         };
-        for name in ADDRESS_FIELDS {
+        for name in ADDRESS_HEADERS {
             if !headers.get_all(name).iter().all(is_client) {
                 headers.remove(name);
             }
@@ -208,9 +208,9 @@ impl Client {
     }
 }
 
-/// Removes all fields with which a proxy describes its client.
-pub(super) fn remove_fields(headers: &mut HeaderMap) {
-    remove_if(headers, is_forwarded_field);
+/// Removes all headers with which a proxy describes its client.
+pub(super) fn remove_headers(headers: &mut HeaderMap) {
+    remove_if(headers, is_forwarded_header);
 }
 
 fn remove_if(headers: &mut HeaderMap, is_removed: impl Fn(&HeaderName) -> bool) {
@@ -234,13 +234,13 @@ fn address_value(address: Option<IpAddr>) -> HeaderValue {
     field_value(text)
 }
 
-/// Addresses, and hosts from a field, are valid in a field.
+/// Addresses, and hosts from a header, are valid in a header.
 fn field_value(text: String) -> HeaderValue {
     HeaderValue::try_from(text).unwrap_or(UNKNOWN)
 }
 
-/// Whether a proxy describes its client in this field.
-fn is_forwarded_field(name: &HeaderName) -> bool {
+/// Whether a proxy describes its client in this header.
+fn is_forwarded_header(name: &HeaderName) -> bool {
     const FAMILY: &str = "x-forwarded";
     let name = name.as_str().as_bytes();
     let is_in_family = name
@@ -249,7 +249,7 @@ fn is_forwarded_field(name: &HeaderName) -> bool {
             is_spelling_of(start, FAMILY) && !rest.first().is_some_and(u8::is_ascii_alphanumeric)
         });
     is_in_family
-        || ADDRESS_FIELDS
+        || ADDRESS_HEADERS
             .iter()
             .any(|usual| is_spelling_of(name, usual))
 }
@@ -372,7 +372,7 @@ mod tests {
             .collect();
         let mut client = Client::new(peer.parse().ok(), Scheme::Http, "shop".parse().ok());
         client.apply_trusted_proxies(&["10.0.0.0/8".parse().unwrap()], &headers);
-        client.write_fields(&mut headers, "");
+        client.write_headers(&mut headers, "");
         headers
     }
 
@@ -421,7 +421,10 @@ mod tests {
     #[test]
     fn a_trusted_proxy_passes_address_fields_in_their_usual_spelling() {
         let plain = convert("10.0.0.1", &[]);
-        for name in ADDRESS_FIELDS.into_iter().filter(|name| name.contains('-')) {
+        for name in ADDRESS_HEADERS
+            .into_iter()
+            .filter(|name| name.contains('-'))
+        {
             assert_eq!(
                 convert("10.0.0.1", &[(name, "192.0.2.1")])[name],
                 "192.0.2.1"
@@ -435,7 +438,10 @@ mod tests {
     fn a_visitor_cannot_name_another_address_through_a_trusted_proxy() {
         let client = ("x-forwarded-for", "127.0.0.1, 192.0.2.1");
         let plain = convert("10.0.0.1", &[client]);
-        for name in ADDRESS_FIELDS.into_iter().filter(|name| name.contains('-')) {
+        for name in ADDRESS_HEADERS
+            .into_iter()
+            .filter(|name| name.contains('-'))
+        {
             let real = (name, "192.0.2.1");
             let claimed = (name, "127.0.0.1");
             assert_eq!(convert("10.0.0.1", &[client, real])[name], "192.0.2.1");

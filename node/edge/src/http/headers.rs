@@ -1,4 +1,4 @@
-//! Conversion of header fields between the two connections of the proxy (RFC 9110, section 7.6).
+//! Conversion of headers between the two connections of the proxy (RFC 9110, section 7.6).
 
 use std::net::IpAddr;
 
@@ -14,10 +14,10 @@ use super::path::Scheme;
 /// The user's token for the ingress. Never forwarded.
 pub(super) const X_MESH_TOKEN: HeaderName = HeaderName::from_static("x-mesh-token");
 
-/// The number of fields that [`to_target`] usually adds.
-const ADDED_FIELDS: usize = 6;
+/// The number of headers that [`to_target`] usually adds.
+const ADDED_HEADERS: usize = 6;
 
-/// The properties of a user's request that the target receives in header fields.
+/// The properties of a user's request that the target receives in headers.
 #[derive(Debug, Clone)]
 pub(super) struct Arrival<'a> {
     pub(super) client: Client,
@@ -33,7 +33,7 @@ pub(super) struct Arrival<'a> {
     pub(super) adds_via: bool,
 }
 
-/// Converts the header fields of a user's request to those of the request to the target. `has_body`
+/// Converts the headers of a user's request to those of the request to the target. `has_body`
 /// is true if there is or may be a body. Returns whether `Origin` was replaced by that of the target.
 pub(super) fn to_target(
     headers: &mut HeaderMap,
@@ -44,12 +44,12 @@ pub(super) fn to_target(
 ) -> bool {
     hop_by_hop::to_target(headers, arrival.version, upgrade, has_body);
     headers.remove(X_MESH_TOKEN);
-    // Fails only far above the limit of fields in a request.
-    let _ = headers.try_reserve(ADDED_FIELDS);
+    // Fails only far above the limit of headers in a request.
+    let _ = headers.try_reserve(ADDED_HEADERS);
     if arrival.adds_via {
         append(headers, VIA, via(arrival.version));
     }
-    arrival.client.write_fields(headers, arrival.prefix);
+    arrival.client.write_headers(headers, arrival.prefix);
     let public = arrival
         .replaces_host
         .then(|| arrival.client.origin())
@@ -101,10 +101,10 @@ pub(super) fn add_cookies(headers: &mut HeaderMap, cookies: Vec<HeaderValue>) {
     }
 }
 
-/// Converts the header fields of a target's response to those of the response to the user.
+/// Converts the headers of a target's response to those of the response to the user.
 pub(super) fn to_user(headers: &mut HeaderMap, status: StatusCode, version: Version) {
     hop_by_hop::to_user(headers, status, version);
-    // Only the mesh may set these fields.
+    // Only the mesh may set these headers.
     refusal::remove_own_fields(headers);
 }
 
@@ -126,7 +126,7 @@ pub(super) fn host_of(target: &Target, scheme: Scheme) -> HeaderValue {
     HeaderValue::try_from(text).unwrap_or_else(|_| HeaderValue::from_static("localhost"))
 }
 
-/// Appends an element to a comma-separated list, and joins the list to one field.
+/// Appends an element to a comma-separated list, and joins the list to one header.
 pub(super) fn append(headers: &mut HeaderMap, name: HeaderName, element: HeaderValue) {
     let mut entry = match headers.entry(name) {
         Entry::Occupied(entry) => entry,

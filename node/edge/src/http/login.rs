@@ -1,4 +1,4 @@
-//! The header fields of `forward_auth`: those for the login service, and those that only it may set.
+//! The headers of `forward_auth`: those for the login service, and those that only it may set.
 
 use std::sync::Arc;
 
@@ -62,7 +62,7 @@ impl LoginQuery {
             }
         }
         hop_by_hop::join_cookies(&mut headers);
-        // Without the field, the service would take the proxy's address for the client's.
+        // Without the header, the service would take the proxy's address for the client's.
         let address = client
             .address
             .map_or_else(|| "unknown".to_owned(), |address| address.to_string());
@@ -91,8 +91,8 @@ impl LoginQuery {
             .then(|| Secret::wrong_if(web::has_basic_credentials(&self.headers)))
     }
 
-    /// Returns the fields of the service's answer that the target receives.
-    pub(super) fn copied_fields(&self, answer: &HeaderMap) -> HeaderMap {
+    /// Returns the headers of the service's answer that the target receives.
+    pub(super) fn copied_headers(&self, answer: &HeaderMap) -> HeaderMap {
         answer
             .iter()
             .filter(|(name, _)| self.service.copy_headers.contains(name))
@@ -101,13 +101,13 @@ impl LoginQuery {
     }
 }
 
-/// The names of fields that a target must never receive from the client.
+/// The names of headers that a target must never receive from the client.
 #[derive(Debug, Clone, Default)]
-pub(super) struct IdentityFields(Vec<HeaderName>);
+pub(super) struct IdentityHeaders(Vec<HeaderName>);
 
-impl IdentityFields {
+impl IdentityHeaders {
     /// `own` decides about the request. `others` may protect other paths of the same application, which then trusts
-    /// their fields on every path.
+    /// their headers on every path.
     pub(super) fn new<'a>(
         own: Option<&Arc<LoginService>>,
         others: impl IntoIterator<Item = &'a Arc<LoginService>>,
@@ -122,15 +122,15 @@ impl IdentityFields {
         Self(names)
     }
 
-    /// Adds the fields that name a visitor, if any site of the host has `auth.sso`.
+    /// Adds the headers that name a visitor, if any site of the host has `auth.sso`.
     pub(super) fn with_sso(mut self, has_sso: bool) -> Self {
         if has_sso {
-            self.0.extend(sso::IDENTITY_FIELDS);
+            self.0.extend(sso::IDENTITY_HEADERS);
         }
         self
     }
 
-    /// Adds the fields that a site sets or removes itself.
+    /// Adds the headers that a site sets or removes itself.
     pub(super) fn with_edits(mut self, edits: Option<&HeaderEdits>) -> Self {
         self.0
             .extend(edits.into_iter().flat_map(HeaderEdits::names).cloned());

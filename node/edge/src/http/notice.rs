@@ -60,7 +60,7 @@ impl LastRequest {
         if is_challenge || status == StatusCode::SWITCHING_PROTOCOLS {
             return;
         }
-        // hyper would replace the field with `keep-alive` in an HTTP/1.1 response to an HTTP/1.0 client.
+        // hyper would replace the header with `keep-alive` in an HTTP/1.1 response to an HTTP/1.0 client.
         *response.version_mut() = self.version;
         let (headers, close) = (response.headers_mut(), HeaderValue::from_static("close"));
         if headers.get(CONNECTION) != Some(&close) {

@@ -76,7 +76,7 @@ impl PageRequest {
     pub(super) fn of<B>(request: &Request<B>) -> Option<Self> {
         let (headers, version) = (request.headers(), request.version());
         let accepted = headers.get_all(ACCEPT).iter();
-        let wants_page = prefers_html(accepted.filter_map(|field| field.to_str().ok()))
+        let wants_page = prefers_html(accepted.filter_map(|header| header.to_str().ok()))
             && request.method() != Method::CONNECT
             && hop_by_hop::wanted_upgrade(headers, version).is_none();
         wants_page.then(|| Self {
@@ -178,11 +178,11 @@ fn wording(error: &ErrorResponse) -> (&'static str, &'static str) {
     }
 }
 
-/// Whether the fields of `Accept` name `text/html`, and give no other type more weight (RFC 9110, section 12.5.1). Of
+/// Whether the headers of `Accept` name `text/html`, and give no other type more weight (RFC 9110, section 12.5.1). Of
 /// equal weights, the first type wins, and a wildcard loses.
-fn prefers_html<'a>(fields: impl Iterator<Item = &'a str>) -> bool {
+fn prefers_html<'a>(headers: impl Iterator<Item = &'a str>) -> bool {
     let (mut best, mut is_html) = ((0.0, true), false);
-    for entry in fields.flat_map(|field| field.split(',')) {
+    for entry in headers.flat_map(|header| header.split(',')) {
         let mut parts = entry.split(';').map(str::trim_ascii);
         let range = parts.next().unwrap_or_default();
         // No browser sends this invalid range. Java's HttpURLConnection does, after `text/html`.

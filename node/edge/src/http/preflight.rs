@@ -1,6 +1,6 @@
 //! CORS preflights, which browsers send without credentials (Fetch Standard, section 3.3.2).
 //!
-//! Any client can send one to a site with `open_preflight`, and some applications ignore the method. Only the fields of
+//! Any client can send one to a site with `open_preflight`, and some applications ignore the method. Only the headers of
 //! CORS therefore pass, and no body.
 
 use http::header::{ACCEPT, ACCESS_CONTROL_REQUEST_METHOD, ORIGIN, USER_AGENT, VARY};
@@ -16,7 +16,7 @@ pub(super) fn is_preflight(request: &Request<impl Body>) -> bool {
         && request.body().is_end_stream()
 }
 
-/// The forwarded fields stay, because the ingress checks them itself.
+/// The forwarded headers stay, because the ingress checks them itself.
 pub(super) fn reduce_request(headers: &mut HeaderMap) {
     retain(headers, |name| {
         [ORIGIN, ACCEPT, USER_AGENT].contains(name)

@@ -31,11 +31,11 @@ pub(super) struct ErrorResponse {
     /// `None` if the request was not for the mesh, or not valid HTTP.
     pub(super) reason: Option<Reason>,
     diagnosis: Diagnosis,
-    /// The header fields that the status requires.
-    fields: Vec<(HeaderName, HeaderValue)>,
+    /// The headers that the status requires.
+    headers: Vec<(HeaderName, HeaderValue)>,
     /// Set if the response refuses a login.
     pub(super) secret: Option<Secret>,
-    /// The diagnosis without its advice on header fields, if it has any.
+    /// The diagnosis without its advice on headers, if it has any.
     bare_cause: Option<&'static str>,
     /// What a browser shows in place of the page for the status.
     pub(super) page: Option<Box<LoginPage>>,
@@ -59,7 +59,7 @@ impl ErrorResponse {
             status: StatusCode::BAD_REQUEST,
             reason: None,
             diagnosis: text.into(),
-            fields: Vec::new(),
+            headers: Vec::new(),
             secret: None,
             bare_cause: None,
             page: None,
@@ -102,13 +102,13 @@ impl ErrorResponse {
         }
     }
 
-    /// Makes this the last response of an HTTP/1 connection. The field is omitted in HTTP/2.
+    /// Makes this the last response of an HTTP/1 connection. The header is omitted in HTTP/2.
     pub(super) fn closing(self) -> Self {
-        self.with_field(CONNECTION, HeaderValue::from_static("close"))
+        self.with_header(CONNECTION, HeaderValue::from_static("close"))
     }
 
-    pub(super) fn with_field(mut self, name: HeaderName, value: HeaderValue) -> Self {
-        self.fields.push((name, value));
+    pub(super) fn with_header(mut self, name: HeaderName, value: HeaderValue) -> Self {
+        self.headers.push((name, value));
         self
     }
 
@@ -132,17 +132,17 @@ impl ErrorResponse {
     pub(super) fn redirect(location: HeaderValue) -> Self {
         Self {
             status: StatusCode::PERMANENT_REDIRECT,
-            fields: vec![(LOCATION, location)],
+            headers: vec![(LOCATION, location)],
             ..Self::bad_request("use https")
         }
     }
 
-    /// A site redirects to the `Location` in `fields`. The status makes clients repeat the method and the body.
-    pub(super) fn moved(fields: &http::HeaderMap) -> Self {
-        let fields = fields.iter();
+    /// A site redirects to the `Location` in `headers`. The status makes clients repeat the method and the body.
+    pub(super) fn moved(headers: &http::HeaderMap) -> Self {
+        let headers = headers.iter();
         Self {
             status: StatusCode::PERMANENT_REDIRECT,
-            fields: Vec::from_iter(fields.map(|(name, value)| (name.clone(), value.clone()))),
+            headers: Vec::from_iter(headers.map(|(name, value)| (name.clone(), value.clone()))),
             ..Self::bad_request("moved permanently")
         }
     }
@@ -164,7 +164,7 @@ impl ErrorResponse {
     pub(super) fn too_many_requests() -> Self {
         Self {
             status: StatusCode::TOO_MANY_REQUESTS,
-            fields: vec![(RETRY_AFTER, HeaderValue::from_static("1"))],
+            headers: vec![(RETRY_AFTER, HeaderValue::from_static("1"))],
             ..Self::bad_request(
                 "your address has exceeded the client_requests_per_second of this site; try again in a second",
             )
@@ -201,11 +201,11 @@ impl ErrorResponse {
         let mut response = Self::unauthorized(error);
         // Clients of a container registry take the realm of a Bearer challenge for the URL of a token service.
         if path == "/v2" || path.starts_with("/v2/") {
-            response.fields.clear();
+            response.headers.clear();
         }
         // First, because some clients read only one challenge.
         let challenge = HeaderValue::from_static(web::BASIC_CHALLENGE);
-        response.fields.insert(0, (WWW_AUTHENTICATE, challenge));
+        response.headers.insert(0, (WWW_AUTHENTICATE, challenge));
         response
     }
 
@@ -221,7 +221,7 @@ impl ErrorResponse {
     pub(super) fn unauthorized(error: AuthError) -> Self {
         Self {
             status: StatusCode::UNAUTHORIZED,
-            fields: vec![(
+            headers: vec![(
                 WWW_AUTHENTICATE,
                 HeaderValue::from_static(error.challenge()),
             )],
@@ -238,7 +238,7 @@ impl ErrorResponse {
         );
         Self {
             status: StatusCode::METHOD_NOT_ALLOWED,
-            fields: vec![(
+            headers: vec![(
                 ALLOW,
                 HeaderValue::from_static("DELETE, GET, HEAD, OPTIONS, PATCH, POST, PUT"),
             )],
@@ -263,7 +263,7 @@ impl ErrorResponse {
         self.with_reason(&self.diagnosis.to_lines())
     }
 
-    /// Like [`Self::body`], for a page. A refused login has no remedy there, because a visitor cannot set header fields.
+    /// Like [`Self::body`], for a page. A refused login has no remedy there, because a visitor cannot set headers.
     pub(super) fn details(&self) -> String {
         match self.bare_cause.filter(|_| self.secret.is_some()) {
             Some(cause) => self.with_reason(cause),
@@ -273,12 +273,12 @@ impl ErrorResponse {
 
     /// Whether a browser shows its dialog for a password.
     pub(super) fn asks_for_password(&self) -> bool {
-        self.fields
+        self.headers
             .iter()
             .any(|(name, value)| name == WWW_AUTHENTICATE && value == web::BASIC_CHALLENGE)
     }
 
-    /// Like [`Self::body`], but a suggested section stays on the line, for header fields.
+    /// Like [`Self::body`], but a suggested section stays on the line, for headers.
     fn line(&self) -> String {
         self.with_reason(&self.diagnosis.to_string())
     }
@@ -328,16 +328,16 @@ impl ErrorResponse {
         response
     }
 
-    /// Returns the response with `body`, and with the trace id in a header field.
+    /// Returns the response with `body`, and with the trace id in a header.
     pub(super) fn response<B>(&self, body: B, trace: TraceId) -> Response<B> {
         let mut response = refusal::response(self.status, self.reason, Some(trace), body);
         if self.status.is_redirection() {
             // The `response_headers` of a site replace the defaults.
-            for (name, _) in &self.fields {
+            for (name, _) in &self.headers {
                 response.headers_mut().remove(name);
             }
         }
-        for (name, value) in &self.fields {
+        for (name, value) in &self.headers {
             response.headers_mut().append(name, value.clone());
         }
         response

@@ -26,7 +26,7 @@ use super::access::AccessLogEntry;
 use super::exchange::UserConnection;
 use super::forwarded::Client;
 use super::hosts::{self, Hosts};
-use super::login::{IdentityFields, LoginQuery};
+use super::login::{IdentityHeaders, LoginQuery};
 use super::path::{self, PathError, Scheme};
 use super::respond::ErrorResponse;
 use super::revocation::RequestAdmission;
@@ -57,7 +57,7 @@ pub(super) struct Route {
     pub(super) is_open_preflight: bool,
     /// A `Set-Cookie` for the response.
     pub(super) cookie: Option<HeaderValue>,
-    pub(super) identity_fields: IdentityFields,
+    pub(super) identity_headers: IdentityHeaders,
     /// The name and path of the site, as in the config.
     pub(super) site: Option<Arc<str>>,
     pub(super) backend: Backend,
@@ -94,7 +94,7 @@ struct Lookup<'a> {
     /// As in [`Route`], for the lists of the ingresses.
     needs_address: bool,
     is_preflight: bool,
-    /// That of `access_changes`, before `settings` were read.
+    /// The version of `access_changes`, before `settings` were read.
     version: u64,
 }
 
@@ -214,7 +214,7 @@ impl Server {
         lookup.by_site(request, host, name)
     }
 
-    /// Reads the forwarded fields as the HTTPS ingress would, if it trusts the peer and finds that the visitor used HTTPS.
+    /// Reads the forwarded headers as the HTTPS ingress would, if it trusts the peer and finds that the visitor used HTTPS.
     fn https_visit(
         &self,
         connection: &UserConnection,
@@ -284,7 +284,7 @@ impl Lookup<'_> {
             login_step: None,
             is_open_preflight: false,
             cookie: None,
-            identity_fields: IdentityFields::new(login, None),
+            identity_headers: IdentityHeaders::new(login, None),
             client,
             actor,
             site: None,

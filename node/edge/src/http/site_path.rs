@@ -125,7 +125,7 @@ impl UrlMapping {
         })
     }
 
-    /// Maps the URLs in the fields of a response. `fetched` is the target's path of a request that a redirect would repeat.
+    /// Maps the URLs in the headers of a response. `fetched` is the target's path of a request that a redirect would repeat.
     pub(super) fn to_user(&self, headers: &mut HeaderMap, client: &Client, fetched: Option<&str>) {
         if self.listener.is_none() {
             return;

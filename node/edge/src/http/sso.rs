@@ -21,7 +21,7 @@ mod tickets;
 
 pub(super) use self::at_login_host::LoginStep;
 pub(super) use self::at_site::{SiteLogin, answer_stray_ticket, has_ticket};
-pub(super) use self::tickets::{IDENTITY_FIELDS, TicketCache, Visitor};
+pub(super) use self::tickets::{IDENTITY_HEADERS, TicketCache, Visitor};
 
 const LOGIN_PATH: &str = "/.well-known/mesh/login";
 const TICKET_PATH: &str = "/.well-known/mesh/ticket";

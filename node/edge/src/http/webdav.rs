@@ -71,13 +71,13 @@ pub(super) fn is_recursive(method: &Method, headers: &HeaderMap) -> bool {
     let is_limit = |depth: &HeaderValue| matches!(depth.as_bytes(), b"0" | b"1" | b"1,noroot");
     let is_limited = || {
         headers.contains_key(DEPTH) && headers.get_all(DEPTH).iter().all(is_limit)
-        // A field that `Connection` names does not reach the target.
+        // A header that `Connection` names does not reach the target.
         && !list_has(headers, &CONNECTION, "depth")
     };
     is("DELETE") || ((is("PROPFIND") || is("LOCK")) && !is_limited())
 }
 
-/// Whether a request has a field with URLs.
+/// Whether a request has a header with URLs.
 pub(super) fn has_urls(headers: &HeaderMap) -> bool {
     headers.contains_key(DESTINATION) || headers.contains_key(IF)
 }
@@ -89,7 +89,7 @@ fn split(url: &str) -> Option<(&str, &str)> {
     is_http.then(|| rest.split_at(rest.find(['/', '\\', '?', '#']).unwrap_or(rest.len())))
 }
 
-/// Replaces a field by the mapping of its first value. Returns false if there is no mapping.
+/// Replaces a header by the mapping of its first value. Returns false if there is no mapping.
 fn replace(
     headers: &mut HeaderMap,
     name: HeaderName,

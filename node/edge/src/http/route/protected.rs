@@ -77,7 +77,7 @@ impl Lookup<'_> {
         Ok(accepted)
     }
 
-    /// Checks and maps the URLs in the header fields of WebDAV.
+    /// Checks and maps the URLs in the headers of WebDAV.
     pub(super) fn map_webdav_urls(
         &self,
         request: &mut Request<ReceivedBody>,
@@ -112,7 +112,7 @@ impl Lookup<'_> {
             .collect()
     }
 
-    /// Maps a path that a request to `own` names in a header field, if the client could also request it.
+    /// Maps a path that a request to `own` names in a header, if the client could also request it.
     fn second_path(
         &self,
         requested: &str,

@@ -14,7 +14,7 @@ use mesh_proto::site::SiteTable;
 
 use super::{Lookup, Route, mapping_of, needs_address, requested};
 use crate::auth;
-use crate::http::login::{IdentityFields, LoginQuery};
+use crate::http::login::{IdentityHeaders, LoginQuery};
 use crate::http::path::Scheme;
 use crate::http::respond::ErrorResponse;
 use crate::http::sso::LoginStep;
@@ -157,7 +157,7 @@ impl Lookup<'_> {
             login_step,
             is_open_preflight,
             cookie,
-            identity_fields: IdentityFields::new(login, auths().filter_map(IngressAuth::login))
+            identity_headers: IdentityHeaders::new(login, auths().filter_map(IngressAuth::login))
                 .with_sso(auths().any(|auth| auth.sso().is_some()))
                 .with_edits(site.request_headers.as_deref()),
             client: self.client.clone(),
@@ -202,12 +202,12 @@ impl Lookup<'_> {
         let Ok(location) = HeaderValue::try_from(location.into_bytes()) else {
             return ErrorResponse::bad_request("the URL is malformed");
         };
-        let mut fields = HeaderMap::new();
+        let mut headers = HeaderMap::new();
         if let Some(edits) = &site.response_headers {
-            edits.apply(&mut fields, self.client.address);
+            edits.apply(&mut headers, self.client.address);
         }
-        fields.insert(LOCATION, location);
-        ErrorResponse::moved(&fields)
+        headers.insert(LOCATION, location);
+        ErrorResponse::moved(&headers)
     }
 }
 

@@ -15,7 +15,7 @@ use crate::http::sso::{SiteLogin, answer_stray_ticket};
 
 impl Lookup<'_> {
     /// Returns the ingress as the principal of a person. A grant of her own would also permit `mesh forward` to the target,
-    /// with forged header fields.
+    /// with forged headers.
     pub(super) fn by_ticket(
         &self,
         request: &mut Request<ReceivedBody>,

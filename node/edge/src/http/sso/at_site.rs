@@ -294,13 +294,13 @@ pub(in crate::http) fn answer_stray_ticket(
 /// Whether a browser loads the page of a tab. Frames and scripts cannot follow a login, because their cookies at the
 /// other hosts may be blocked.
 fn is_navigation(request: &Request<ReceivedBody>) -> bool {
-    let field = |name| request.headers().get(name).map(http::HeaderValue::as_bytes);
+    let header = |name| request.headers().get(name).map(http::HeaderValue::as_bytes);
     request.method() == Method::GET
-        && match (field("sec-fetch-dest"), field("sec-fetch-mode")) {
+        && match (header("sec-fetch-dest"), header("sec-fetch-mode")) {
             (Some(b"document"), _) => true,
             // A navigation that a service worker repeats has no destination.
             (None | Some(b"empty"), None | Some(b"navigate" | b"same-origin")) => {
-                field("origin").is_none() && PageRequest::of(request).is_some()
+                header("origin").is_none() && PageRequest::of(request).is_some()
             }
             _ => false,
         }

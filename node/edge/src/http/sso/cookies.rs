@@ -144,11 +144,11 @@ impl ErrorResponse {
 
     /// With `SameSite=Strict`, the cookie would be missing after the provider's redirect.
     fn with_named_cookie(self, name: &str, value: &str, secs: i64) -> Self {
-        let field = format!(
+        let header = format!(
             "{COOKIE_PREFIX}{name}{value}; Path=/; Max-Age={secs}; Secure; HttpOnly; SameSite=Lax"
         );
-        match HeaderValue::try_from(field.into_bytes()) {
-            Ok(field) => self.with_field(SET_COOKIE, field),
+        match HeaderValue::try_from(header.into_bytes()) {
+            Ok(header) => self.with_header(SET_COOKIE, header),
             Err(_) => self,
         }
     }
@@ -165,12 +165,12 @@ fuzz_target!(
         "a=b; __Host-mesh-login-abcdef=0123456789012345678901234567890123456789012; Domain=a.test",
         "__Host-mesh-login-=ü23456789012345678901234567890123456789012"
     ],
-    |field: &[u8]| {
-        let Ok(field) = HeaderValue::from_bytes(field) else {
+    |header: &[u8]| {
+        let Ok(header) = HeaderValue::from_bytes(header) else {
             return;
         };
         let mut request = Request::new(());
-        request.headers_mut().insert(http::header::COOKIE, field);
+        request.headers_mut().insert(http::header::COOKIE, header);
         // A login returns the secret in `Set-Cookie`, where it must add no attribute.
         for secret in LoginSecrets::of(&request).secrets {
             assert!(!secret.contains(';'));

@@ -38,8 +38,8 @@ pub(super) fn redirect(url: String) -> ErrorResponse {
         return ErrorResponse::bad_request("the URL is malformed");
     };
     with_status(StatusCode::FOUND, "log in with a browser")
-        .with_field(LOCATION, location)
-        .with_field(REFERRER_POLICY, HeaderValue::from_static("no-referrer"))
+        .with_header(LOCATION, location)
+        .with_header(REFERRER_POLICY, HeaderValue::from_static("no-referrer"))
 }
 
 /// For a request that cannot follow a login.
@@ -73,7 +73,7 @@ fn unauthorized(title: &'static str, message: &str, start: String) -> ErrorRespo
         Some(("Log in", start)),
     );
     (response.reason, response.secret) = (Some(Reason::NotAllowed), Some(Secret::Missing));
-    response.with_field(
+    response.with_header(
         WWW_AUTHENTICATE,
         HeaderValue::from_static(web::bearer_challenge(false)),
     )

@@ -15,8 +15,8 @@ use parking_lot::RwLock;
 
 use super::cookies::VALUE_BYTES_MAX;
 
-/// The fields that tell the target the name, the address and the groups of a visitor.
-pub(in crate::http) const IDENTITY_FIELDS: [HeaderName; 3] = [
+/// The headers that tell the target the name, the address and the groups of a visitor.
+pub(in crate::http) const IDENTITY_HEADERS: [HeaderName; 3] = [
     HeaderName::from_static("x-forwarded-user"),
     HeaderName::from_static("x-forwarded-email"),
     HeaderName::from_static("x-forwarded-groups"),
@@ -31,8 +31,8 @@ const CACHED_MAX: usize = 8192;
 /// The holder of a valid ticket.
 pub(in crate::http) struct Visitor {
     pub(in crate::http) actor: Actor,
-    /// The values of [`IDENTITY_FIELDS`].
-    pub(in crate::http) fields: HeaderMap,
+    /// The values of [`IDENTITY_HEADERS`].
+    pub(in crate::http) headers: HeaderMap,
     /// The result of the deny lists when the ticket was verified.
     pub(super) denial: Option<String>,
     verified: VerifiedTicket,
@@ -44,7 +44,7 @@ pub(in crate::http) struct TicketCache(RwLock<HashMap<Box<str>, CachedTicket>>);
 
 struct CachedTicket {
     text: Box<[u8]>,
-    /// That of the proxy's settings, which include the authorities and the deny lists.
+    /// The version of the proxy's settings, which include the authorities and the deny lists.
     version: u64,
     visitor: Arc<Visitor>,
 }
@@ -108,12 +108,12 @@ impl Visitor {
             address.clone(),
             attributes.log_field().unwrap_or_default(),
         ];
-        let fields = IDENTITY_FIELDS
+        let headers = IDENTITY_HEADERS
             .into_iter()
             .zip(values)
             .filter(|(_, value)| !value.is_empty());
         Self {
-            fields: fields
+            headers: headers
                 .filter_map(|(name, value)| {
                     Some((name, HeaderValue::try_from(value.into_bytes()).ok()?))
                 })

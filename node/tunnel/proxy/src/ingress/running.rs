@@ -49,7 +49,7 @@ pub(crate) struct Ingresses {
     running: Vec<Arc<Ingress>>,
     /// The bound addresses of `running`.
     pub(crate) addresses: Arc<Live<Vec<ListenRange>>>,
-    /// Those of the kinds `tcp` and `udp`.
+    /// The running ingresses of the kinds `tcp` and `udp`.
     pub(crate) ports: Arc<Live<Vec<RunningPort>>>,
 }
 
