@@ -10,6 +10,7 @@
 )]
 
 pub mod admin;
+mod agent;
 mod credentials;
 mod enrol;
 mod reload;
@@ -21,7 +22,7 @@ use std::path::Path;
 use std::sync::{Arc, LazyLock};
 
 use axum::Router;
-use mesh_agent::{Agent, AgentParts};
+use mesh_agent::Agent;
 use mesh_config::{RoleSpec, Settings};
 use mesh_io::clock::WallClock;
 use mesh_io::live::Live;
@@ -39,6 +40,7 @@ use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
 use self::admin::{AdminError, DrainControl, Readiness};
+pub use self::agent::AgentParts;
 pub use self::enrol::report_expiry;
 pub use self::enrol::{EnrolError, enrol};
 use self::reload::LiveChangeCheck;
@@ -210,7 +212,7 @@ pub async fn start_with_socket(
                 hooks,
                 shards: runtimes.shards,
             };
-            let agent = Agent::from_spec(*spec, parts, None)?;
+            let agent = Agent::from_spec(*spec, parts.into(), None)?;
             let readiness = Readiness::Agent(agent.connected());
             let node = admin::Node::Agent(agent.reporter());
             (Role::Agent(Box::new(agent)), readiness, node)

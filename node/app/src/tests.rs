@@ -7,7 +7,7 @@ use mesh_config::testing::Files;
 use mesh_config::{NodeSpec, Role, RoleConfig, RoleStartError, Settings, resolve};
 use mesh_proxy::Proxy;
 
-use super::{Bound, Parts, start};
+use super::{AgentParts, Bound, Parts, start};
 
 /// Returns a key of the public structs, and one beside them.
 fn keys(spec: &NodeSpec<impl RoleConfig>) -> (Duration, usize) {
@@ -84,7 +84,7 @@ async fn a_rejected_config_is_a_problem_until_settings_apply() {
 async fn a_role_starts_alone_only_with_its_own_settings() {
     let files = Files::new();
     let of_proxy = settings(&files, "proxy", "quic.listen = '127.0.0.1:0'");
-    let other = Agent::from_settings(of_proxy.clone(), Default::default());
+    let other = Agent::from_settings(of_proxy.clone(), AgentParts::new());
     assert!(matches!(other, Err(RoleStartError::OtherRole(Role::Proxy))));
     let proxy = Proxy::from_settings(of_proxy, Default::default())
         .await
@@ -97,7 +97,7 @@ async fn a_role_starts_alone_only_with_its_own_settings() {
     );
     let other = Proxy::from_settings(of_agent.clone(), Default::default()).await;
     assert!(matches!(other, Err(RoleStartError::OtherRole(Role::Agent))));
-    let agent = Agent::from_settings(of_agent, Default::default()).unwrap();
+    let agent = Agent::from_settings(of_agent, AgentParts::new()).unwrap();
     agent
         .connected()
         .wait_for(|count| *count > 0)

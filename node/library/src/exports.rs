@@ -22,9 +22,8 @@ pub mod admin_api {
 
 /// The agent: dials out to proxies, and connects to the targets that they request.
 pub mod agent {
-    pub use mesh_agent::{
-        Agent, AgentParts, Caller, ListenError, Listener, ServiceStream, StartError,
-    };
+    pub use mesh_agent::{Agent, Caller, ListenError, Listener, ServiceStream, StartError};
+    pub use mesh_app::AgentParts;
     pub use mesh_pool::dialer::{DialRefused, Dialer, DialerError};
 }
 

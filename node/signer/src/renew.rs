@@ -1,7 +1,4 @@
-//! The signer: `service:renew` of an agent that has the key of the authority. `sso.rs` has its second service.
-
-mod limits;
-pub(crate) mod sso;
+//! `service:renew`: signs the certificates of nodes and users that have one, or an enrolment file.
 
 use std::sync::Arc;
 
@@ -16,24 +13,30 @@ use certs::{
 use data_encoding::BASE64;
 use http::Extensions;
 use http::StatusCode;
+use mesh_agent::extension::{Accepted, RequestError, Service, StreamServer};
 use mesh_api::admin_api::{DenyRequest, Person, PersonQuery};
 use mesh_api::sso::{PERSON_PATH, web};
 use mesh_config::{Lifetimes, LifetimesFile, RenewalSettings};
-use mesh_develop::request_error::RequestError;
 use mesh_io::http::serve;
+use mesh_io::net::BoxFuture;
 use mesh_link::denied;
 use mesh_link::quic::TunnelStream;
 use mesh_link::renewal::{self, RenewBody, RenewedBody};
+use mesh_pool::connections::ProxyConnectionHandle;
 use mesh_proto::principal::Principal;
+use mesh_proto::target::Target;
+use mesh_proto::wire::{Dial, Refused};
 use tokio::io::AsyncReadExt as _;
+use tokio::sync::SemaphorePermit;
 
-use self::limits::{Group, RateLimits};
-use self::sso::SsoService;
-use super::IdentityContext;
+use crate::SignerContext;
+use crate::limits::{Group, RateLimits};
+use crate::sso::{self, SsoService};
 
 /// The line that ends a certificate in PEM.
 const PEM_END: &str = "-----END CERTIFICATE-----\n";
 
+/// The key of the authority, and the terms on which it signs. They are fixed when the agent starts.
 #[derive(Debug)]
 pub(crate) struct Signer {
     authority: Arc<Authority>,
@@ -41,12 +44,12 @@ pub(crate) struct Signer {
     lifetimes: Option<Arc<LifetimesFile>>,
     grace_secs: u32,
     limits: RateLimits,
-    sso: Arc<SsoService>,
+    pub(crate) sso: Arc<SsoService>,
 }
 
 impl Signer {
     /// Returns `None` unless the settings make this agent a signer.
-    pub(super) fn new(settings: &RenewalSettings) -> Option<Arc<Self>> {
+    pub(crate) fn new(settings: &RenewalSettings) -> Option<Arc<Self>> {
         let (authority, days) = settings.serves.clone()?;
         Some(Arc::new(Self {
             sso: SsoService::new(authority.clone()),
@@ -59,9 +62,48 @@ impl Signer {
     }
 }
 
+/// `service:renew`, as the agent sees it.
+#[derive(Debug)]
+pub(crate) struct RenewService {
+    pub(crate) agent: Arc<SignerContext>,
+    pub(crate) signer: Arc<Signer>,
+}
+
+impl Service for RenewService {
+    fn offers(&self, target: &Target) -> bool {
+        renewal::is_target(target)
+    }
+
+    fn accept(&self, _: &Dial) -> Result<Option<Accepted<'_>>, Refused> {
+        Ok(Some(Accepted::Stream(self, None)))
+    }
+
+    fn checks_deny_list(&self) -> bool {
+        true
+    }
+}
+
+impl StreamServer for RenewService {
+    fn serve<'a>(
+        &'a self,
+        dial: &Dial,
+        _: &ProxyConnectionHandle,
+        stream: TunnelStream,
+        _: Option<SemaphorePermit<'a>>,
+    ) -> BoxFuture<'a, ()> {
+        let principal = dial.principal.clone();
+        Box::pin(serve(
+            self.agent.clone(),
+            self.signer.clone(),
+            principal,
+            stream,
+        ))
+    }
+}
+
 /// Serves one request of `principal`.
-pub(crate) async fn serve(
-    agent: Arc<IdentityContext>,
+async fn serve(
+    agent: Arc<SignerContext>,
     signer: Arc<Signer>,
     principal: Principal,
     mut stream: TunnelStream,
@@ -95,11 +137,12 @@ pub(crate) async fn serve(
     let _ = tokio::time::timeout(renewal::EXCHANGE_TIMEOUT, exchange).await;
 }
 
+/// The state of the handlers of one request.
 #[derive(Clone)]
-struct Caller {
-    agent: Arc<IdentityContext>,
-    signer: Arc<Signer>,
-    principal: Principal,
+pub(crate) struct Caller {
+    pub(crate) agent: Arc<SignerContext>,
+    pub(crate) signer: Arc<Signer>,
+    pub(crate) principal: Principal,
 }
 
 async fn renew(
@@ -179,7 +222,9 @@ fn sign(
                         .admit(Group::Renewals(Terms::of(leaf).enrolled_by));
                     admitted.inspect_err(|_| refused = StatusCode::TOO_MANY_REQUESTS)?;
                 }
-                let days = lifetimes.map_or(signer.days, |it| it.renewal_days(applicant, leaf));
+                let days = lifetimes.map_or(signer.days, |lifetimes| {
+                    lifetimes.renewal_days(applicant, leaf)
+                });
                 Validity::starting(now, days).map_err(|error| {
                     refused = StatusCode::INTERNAL_SERVER_ERROR;
                     error.to_string()

@@ -43,21 +43,24 @@ use hyper::server::conn::http1;
 use hyper::service::{Service as _, service_fn};
 use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
+use mesh_agent::extension::{Accepted, RequestError, Service, StreamServer};
 use mesh_api::sso::{self, ClusterDocument};
-use mesh_config::SsoKeys;
-use mesh_develop::request_error::RequestError;
+use mesh_config::AgentSpec;
 use mesh_io::clock::WallClock;
+use mesh_io::net::BoxFuture;
 use mesh_io::net::websocket::{self, Role};
 use mesh_link::quic::TunnelStream;
+use mesh_pool::PoolContext;
+use mesh_pool::connections::ProxyConnectionHandle;
 use mesh_proto::name::ServiceName;
 use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
 use mesh_proto::target::Target;
-use mesh_proto::wire::Refused;
+use mesh_proto::wire::{Dial, Refused};
 use parking_lot::Mutex;
 use rustls::ServerConfig;
 use tokio::io::AsyncWriteExt as _;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 
@@ -69,7 +72,7 @@ use self::login::Caller;
 pub use self::provider::{CheckedProvider, check as check_provider};
 use self::registration::ClientKind;
 pub(super) use self::rules::name_of_address;
-use crate::identity::IdentityContext;
+use crate::SignerContext;
 
 const LOG_TARGET: &str = "node::agent::sso";
 
@@ -98,10 +101,11 @@ enum LoginError {
     Internal(String),
 }
 
+/// The state of single sign-on. `service:renew` uses it too, for the logins at sites.
 #[derive(Debug)]
 pub(crate) struct SsoService {
     authority: Arc<Authority>,
-    connections: Arc<Semaphore>,
+    connections: Semaphore,
     /// One for each [`ClientKind`], so that failures at sites do not block `mesh login`.
     limits: [ClientLimits; 2],
     providers: ProviderCache,
@@ -110,46 +114,97 @@ pub(crate) struct SsoService {
     tls: Mutex<Option<(u64, Arc<ServerConfig>)>>,
 }
 
-/// A dial that the service has accepted.
-pub(crate) struct SsoConnection {
-    service: Arc<SsoService>,
-    _permit: OwnedSemaphorePermit,
+/// `service:sso`, as the agent sees it. It is offered while the config has `[sso]`.
+#[derive(Debug)]
+pub(crate) struct SsoEndpoint {
+    pub(crate) agent: Arc<SignerContext>,
+    pub(crate) service: Arc<SsoService>,
 }
 
-/// Returns the service if this agent offers it, and `target` names it.
-pub(crate) fn find<'a>(agent: &'a IdentityContext, target: &Target) -> Option<&'a Arc<SsoService>> {
-    let service = &agent.signer.as_ref()?.sso;
-    let is_named = matches!(target, Target::Service(name) if name.as_str() == sso::SERVICE);
-    (is_named && agent.config().keys.sso.is_enabled()).then_some(service)
-}
+impl Service for SsoEndpoint {
+    fn offers(&self, target: &Target) -> bool {
+        matches!(target, Target::Service(name) if name.as_str() == sso::SERVICE)
+            && self.is_enabled()
+    }
 
-/// Returns the name of the service if this agent offers it.
-pub(crate) fn offered_name(agent: &IdentityContext) -> Option<ServiceName> {
-    let name: ServiceName = sso::SERVICE.parse().ok()?;
-    find(agent, &Target::Service(name.clone())).map(|_| name)
-}
+    fn accept(&self, _: &Dial) -> Result<Option<Accepted<'_>>, Refused> {
+        let permit = self.service.connections.try_acquire().map_err(|_| {
+            let why = "the signer serves too many logins; try again later";
+            Refused::new(Reason::Overloaded, why)
+        })?;
+        Ok(Some(Accepted::Stream(self, Some(permit))))
+    }
 
-/// Logs what the operator must register at the provider, and give to jobs.
-pub(crate) fn log_start(agent: &IdentityContext) {
-    let config = agent.config();
-    let keys = &config.keys.sso;
-    match &agent.signer {
-        _ if !keys.is_enabled() => {}
-        Some(signer) => {
-            let pin = certs::sso::pin(&signer.authority);
+    fn announced_name(&self) -> Option<ServiceName> {
+        sso::SERVICE.parse().ok().filter(|_| self.is_enabled())
+    }
+
+    /// Logs what the operator must register at the provider, and give to jobs.
+    fn on_started(&self) {
+        let config = self.agent.config();
+        let keys = &config.keys.sso;
+        if keys.is_enabled() {
+            let pin = certs::sso::pin(&self.service.authority);
             let redirect = keys.redirect.address(&pin);
             tracing::info!(target: LOG_TARGET, redirect, ca = %pin, "single sign-on is enabled");
         }
-        None => tracing::warn!(
-            target: LOG_TARGET,
-            "[sso] has no effect, because this agent is no signer: move it to the config of `mesh certs serve`"
-        ),
+    }
+
+    fn on_reload(&self, new: &AgentSpec) {
+        warn_of_renaming(&self.agent.config(), new);
     }
 }
 
-/// Warns if a reload that applies `new` gives people other names.
-pub(crate) fn warn_of_renaming(agent: &IdentityContext, new: &SsoKeys) {
-    if let Some(key) = agent.config().keys.sso.renaming_key(new) {
+impl StreamServer for SsoEndpoint {
+    /// Serves one request of the site, and the request inside it if that is an upgrade.
+    fn serve<'a>(
+        &'a self,
+        dial: &Dial,
+        _: &ProxyConnectionHandle,
+        mut stream: TunnelStream,
+        permit: Option<SemaphorePermit<'a>>,
+    ) -> BoxFuture<'a, ()> {
+        let principal = dial.principal.clone();
+        Box::pin(async move {
+            let _permit = permit;
+            let exchange = self.exchange(&principal, &mut stream);
+            if let Ok(Err(error)) = timeout(sso::EXCHANGE_TIMEOUT, exchange).await {
+                tracing::debug!(target: LOG_TARGET, %error, "a connection of a login failed");
+            }
+        })
+    }
+}
+
+/// Stands in for [`SsoEndpoint`] at an agent that is no signer. It offers nothing, and only warns about `[sso]`.
+#[derive(Debug)]
+pub(crate) struct IgnoredSso(pub(crate) Arc<PoolContext>);
+
+impl Service for IgnoredSso {
+    fn offers(&self, _: &Target) -> bool {
+        false
+    }
+
+    fn accept(&self, _: &Dial) -> Result<Option<Accepted<'_>>, Refused> {
+        Ok(None)
+    }
+
+    fn on_started(&self) {
+        if self.0.config().keys.sso.is_enabled() {
+            tracing::warn!(
+                target: LOG_TARGET,
+                "[sso] has no effect, because this agent is no signer: move it to the config of `mesh certs serve`"
+            );
+        }
+    }
+
+    fn on_reload(&self, new: &AgentSpec) {
+        warn_of_renaming(&self.0.config(), new);
+    }
+}
+
+/// Warns if a reload from `old` to `new` gives people other names.
+fn warn_of_renaming(old: &AgentSpec, new: &AgentSpec) {
+    if let Some(key) = old.keys.sso.renaming_key(&new.keys.sso) {
         let why = format!("{key} {}", sso::RENAMES_PEOPLE);
         tracing::warn!(target: LOG_TARGET, why, "people get other names at their next login");
     }
@@ -159,7 +214,7 @@ impl SsoService {
     pub(super) fn new(authority: Arc<Authority>) -> Arc<Self> {
         Arc::new(Self {
             authority,
-            connections: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
+            connections: Semaphore::new(CONNECTIONS_MAX),
             limits: [ClientKind::Native, ClientKind::Web].map(ClientLimits::new),
             providers: ProviderCache::default(),
             client_check: ClientCheck::default(),
@@ -167,25 +222,16 @@ impl SsoService {
         })
     }
 
-    pub(crate) fn accept(self: &Arc<Self>) -> Result<SsoConnection, Refused> {
-        let permit = self.connections.clone().try_acquire_owned().map_err(|_| {
-            let why = "the signer serves too many logins; try again later";
-            Refused::new(Reason::Overloaded, why)
-        })?;
-        Ok(SsoConnection {
-            service: self.clone(),
-            _permit: permit,
-        })
-    }
-
     fn tls(&self, clock: &WallClock) -> Result<TlsAcceptor, String> {
-        let (now, mut current) = (clock.unix_seconds(), self.tls.lock());
+        let now = clock.unix_seconds();
+        let mut current = self.tls.lock();
         if let Some((created, config)) = &*current
             && now.abs_diff(*created) < SERVER_CERTIFICATE_SECS
         {
             return Ok(config.clone().into());
         }
-        let validity = Validity::starting(clock.tls_time(), 1).map_err(|it| it.to_string())?;
+        let validity =
+            Validity::starting(clock.tls_time(), 1).map_err(|error| error.to_string())?;
         let config = certs::sso::server_config(&self.authority, &validity);
         let config = Arc::new(config.map_err(|error| error.to_string())?);
         *current = Some((now, config.clone()));
@@ -195,7 +241,7 @@ impl SsoService {
     /// Answers the request that the site forwards. An upgrade also returns what its connection needs.
     fn answer(
         &self,
-        agent: &IdentityContext,
+        agent: &SignerContext,
         principal: &Principal,
         request: &Request<Incoming>,
     ) -> Result<(Response, Option<Upgrade>), RequestError> {
@@ -218,12 +264,12 @@ impl SsoService {
         let tls = self.tls(&agent.pool.clock);
         let tls = tls.map_err(|why| RequestError(StatusCode::INTERNAL_SERVER_ERROR, why))?;
         let accept = websocket::derive_accept_key(key.as_bytes());
-        let fields = [
+        let headers = [
             (CONNECTION, "upgrade"),
             (UPGRADE, "websocket"),
             (SEC_WEBSOCKET_ACCEPT, &accept),
         ];
-        let response = (StatusCode::SWITCHING_PROTOCOLS, fields).into_response();
+        let response = (StatusCode::SWITCHING_PROTOCOLS, headers).into_response();
         Ok((response, Some(Upgrade { tls, permit })))
     }
 }
@@ -233,23 +279,13 @@ struct Upgrade {
     permit: ClientPermit,
 }
 
-impl SsoConnection {
-    /// Serves one request of the site, and the request inside it if that is an upgrade.
-    pub(crate) async fn serve(
-        self,
-        agent: Arc<IdentityContext>,
-        principal: Principal,
-        mut stream: TunnelStream,
-    ) {
-        let exchange = self.exchange(agent, &principal, &mut stream);
-        if let Ok(Err(error)) = timeout(sso::EXCHANGE_TIMEOUT, exchange).await {
-            tracing::debug!(target: LOG_TARGET, %error, "a connection of a login failed");
-        }
+impl SsoEndpoint {
+    fn is_enabled(&self) -> bool {
+        self.agent.config().keys.sso.is_enabled()
     }
 
     async fn exchange(
         &self,
-        agent: Arc<IdentityContext>,
         principal: &Principal,
         stream: &mut TunnelStream,
     ) -> anyhow::Result<()> {
@@ -258,7 +294,7 @@ impl SsoConnection {
         let handshake = async {
             let upgrade = Mutex::new(None);
             let service = service_fn(|request| {
-                let answer = self.service.answer(&agent, principal, &request);
+                let answer = self.service.answer(&self.agent, principal, &request);
                 let (mut response, granted) =
                     answer.unwrap_or_else(|error| (error.into_response(), None));
                 let headers = response.headers_mut();
@@ -284,7 +320,7 @@ impl SsoConnection {
             return wait_for_end(stream).await;
         };
         let routes = TowerToHyperService::new(routes::router(Caller {
-            agent,
+            agent: self.agent.clone(),
             service: self.service.clone(),
             client: permit.client().clone(),
         }));

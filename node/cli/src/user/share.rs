@@ -6,13 +6,13 @@ mod server;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
 use http::uri::Authority;
 use mesh_agent::Agent;
-use mesh_agent::AgentParts;
-use mesh_agent::share::{SERVICE, ShareEvent, ShareOptions, ShareTls};
+use mesh_app::AgentParts;
 use mesh_config::{AgentSpec, Role, RoleSpec, Sources};
 use mesh_io::clock::WallClock;
 use mesh_io::tasks::sleep_until;
@@ -20,6 +20,7 @@ use mesh_proto::name::NodeName;
 use mesh_proto::target::Target;
 use mesh_proto::wire::SHARE_URLS_MAX;
 use mesh_proto::wire::members::CertificateWait;
+use mesh_share::{SERVICE, Share, ShareEvent, ShareOptions, ShareTls};
 use serde_json::Value;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -151,7 +152,8 @@ async fn serve(
     reporter: ShareReporter,
 ) -> Result<(), CliError> {
     let (mut signals, hangup) = (Signals::new()?, mesh_os::signals::hangup());
-    let agent = Agent::from_spec(config, AgentParts::new(), Some(options))
+    let share = Arc::new(Share::new(options));
+    let agent = Agent::from_spec(config, AgentParts::new().into(), Some(share))
         .map_err(|error| CliError::Failed(error.to_string()))?;
     let outcome = tokio::select! {
         biased;

@@ -8,7 +8,7 @@
 
 mod reverse_connection;
 mod reverse_connection_pool;
-pub mod split;
+pub(crate) mod split;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 pub(super) use self::reverse_connection::ReverseConnection;
-pub use self::reverse_connection_pool::{ConnectError, Intercept};
+pub(crate) use self::reverse_connection_pool::{ConnectError, Intercept};
 
 /// The greatest difference between two serials that count as those of one session.
 const SERIAL_DISTANCE_MAX: u32 = 4096;
@@ -36,7 +36,7 @@ type Table = InterceptTable<Arc<Intercept>>;
 
 /// All intercepts of an agent.
 #[derive(Debug)]
-pub struct Intercepts {
+pub(crate) struct Intercepts {
     table: Mutex<Table>,
     /// Each connection that is copied unparsed holds a clone of the value of its service.
     unsplit: Mutex<BTreeMap<ServiceName, Arc<()>>>,
@@ -48,7 +48,7 @@ pub struct Intercepts {
 
 /// Counts a connection whose requests no intercept can get.
 #[derive(Debug)]
-pub struct UnsplitGuard {
+pub(crate) struct UnsplitGuard {
     _count: Arc<()>,
 }
 
@@ -65,33 +65,37 @@ impl Intercepts {
     }
 
     /// Returns a watcher of the starts and ends of intercepts.
-    pub fn changes(&self) -> Watcher {
+    pub(crate) fn changes(&self) -> Watcher {
         self.changes.watch()
     }
 
     /// Returns whether `service` has an intercept, in any state.
-    pub fn is_intercepted(&self, service: &ServiceName) -> bool {
+    pub(crate) fn is_intercepted(&self, service: &ServiceName) -> bool {
         self.find(|rule| !rule.expose && rule.service == *service)
             .is_some()
     }
 
     /// Returns the intercept that gets a request.
-    pub fn select<B>(&self, service: &ServiceName, request: &Request<B>) -> Option<Arc<Intercept>> {
+    pub(crate) fn select<B>(
+        &self,
+        service: &ServiceName,
+        request: &Request<B>,
+    ) -> Option<Arc<Intercept>> {
         select_request(&self.lock(), service, request)
     }
 
     /// Returns the intercept that gets the connections of a service that is not HTTP.
-    pub fn select_tcp(&self, service: &ServiceName) -> Option<Arc<Intercept>> {
+    pub(crate) fn select_tcp(&self, service: &ServiceName) -> Option<Arc<Intercept>> {
         self.lock().select(service, "", &[]).cloned()
     }
 
     /// Returns the exposed port with this name.
-    pub fn exposed(&self, service: &ServiceName) -> Option<Arc<Intercept>> {
+    pub(crate) fn exposed(&self, service: &ServiceName) -> Option<Arc<Intercept>> {
         self.find(|rule| rule.expose && rule.service == *service)
     }
 
     /// Returns the names of all exposed ports.
-    pub fn exposed_names(&self) -> Vec<ServiceName> {
+    pub(crate) fn exposed_names(&self) -> Vec<ServiceName> {
         let exposed = self
             .all()
             .into_iter()
@@ -102,7 +106,7 @@ impl Intercepts {
     }
 
     /// Counts a connection to `service` until the guard is dropped.
-    pub fn unsplit(&self, service: &ServiceName) -> UnsplitGuard {
+    pub(crate) fn unsplit(&self, service: &ServiceName) -> UnsplitGuard {
         let mut counts = self.unsplit.lock();
         counts.retain(|_, count| Arc::strong_count(count) > 1);
         UnsplitGuard {
@@ -118,7 +122,7 @@ impl Intercepts {
     }
 
     /// Returns all intercepts with their activity.
-    pub fn reports(&self) -> Vec<InterceptReport> {
+    pub(crate) fn reports(&self) -> Vec<InterceptReport> {
         let (table, now) = (self.lock(), self.now());
         let reports = table.iter().map(|entry| {
             let [developer, original, refused] = entry.value.counts();
@@ -138,7 +142,7 @@ impl Intercepts {
     }
 
     /// Ends an intercept on behalf of the operator. Returns whether it existed.
-    pub fn end_by_id(&self, id: u64) -> bool {
+    pub(crate) fn end_by_id(&self, id: u64) -> bool {
         self.update(|table, _| {
             let found = table.get(id).map(|entry| entry.value.clone());
             found
@@ -188,7 +192,7 @@ impl Intercepts {
         Ok(ReverseConnection::new(self.clone(), intercept, port))
     }
 
-    pub fn is_active(&self, id: u64) -> bool {
+    pub(crate) fn is_active(&self, id: u64) -> bool {
         self.lock()
             .get(id)
             .is_some_and(|entry| entry.state(self.now()) == InterceptState::Active)

@@ -16,7 +16,7 @@
 //! for sessions calls. Open sessions request their workload again and again, to notice changes. The results are
 //! therefore cached, and while the API server is unavailable, sessions get the last result with a warning.
 
-pub mod access;
+pub(crate) mod access;
 mod client;
 mod container_ports;
 mod discovery;
@@ -35,13 +35,14 @@ mod secret;
 mod server;
 mod service_objects;
 mod services;
-pub mod taps;
+pub(crate) mod taps;
 mod watch;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use mesh_agent::targets::DiscoveredPorts;
 use mesh_api::workload::{WorkloadName, WorkloadService};
 use mesh_config::{AgentSpec, NameOrAny, WorkloadConfig};
 use mesh_io::clock::WallClock;
@@ -57,15 +58,15 @@ use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 use self::client::{Client, KubernetesError, TIMEOUT};
-pub use self::discovery::run;
+pub(crate) use self::discovery::run;
 pub(super) use self::exec::Exec;
 pub(super) use self::files_container::{FilesError, exec_files};
 use self::pod::Selection;
 pub(super) use self::pod::{MountPoints, PodContents, PodFile, PodVolume, Variable};
 pub(super) use self::port_forward::PodConnection;
-pub use self::secret::{save as save_in_secret, save_denials};
+pub(crate) use self::secret::{save as save_in_secret, save_denials};
 use self::server::{ApiConnector, ApiServer};
-pub use self::services::{DiscoveredService, port_choices};
+pub(crate) use self::services::DiscoveredService;
 
 /// How long the open sessions of a workload reuse the result of one read, before the next request reads it again.
 const CACHE_AGE_MAX: Duration = Duration::from_secs(5);
@@ -85,7 +86,7 @@ const CACHED_WORKLOADS_MAX: usize = 128;
 ///
 /// An agent has one, even without `[kubernetes]` in its config. The task [`run`] keeps the discovered services up to
 /// date, and stops all connections and watches when it is dropped. Workloads and pods are read on demand.
-pub struct KubernetesState {
+pub(crate) struct KubernetesState {
     config: Arc<Live<AgentSpec>>,
     server: ApiServer,
     /// Runs the connections and the watches of pods, until `stopped` is cancelled.
@@ -94,7 +95,9 @@ pub struct KubernetesState {
     clock: WallClock,
     random: Random,
     /// The ports of Kubernetes Services that the agent currently offers.
-    pub services: Live<Vec<DiscoveredService>>,
+    pub(crate) services: Live<Vec<DiscoveredService>>,
+    /// The agent's list of them, without the details that only sessions and taps need. [`run`] writes both.
+    pub(crate) offered: Arc<DiscoveredPorts>,
     /// For each namespace, the result of listing its Services. A namespace has no entry until the first attempt has
     /// ended, and its entry stays `Ok` after the first success.
     listed: Live<BTreeMap<NodeName, Result<(), String>>>,
@@ -261,6 +264,7 @@ impl KubernetesState {
         network: Arc<dyn Network>,
         clock: WallClock,
         random: Random,
+        offered: Arc<DiscoveredPorts>,
     ) -> Self {
         let stopped = CancellationToken::new();
         let executor = TrackedExecutor::new(stopped.clone());
@@ -278,6 +282,7 @@ impl KubernetesState {
             clock,
             random,
             services: Live::new(Vec::new()),
+            offered,
             listed: Live::new(BTreeMap::new()),
             workloads: Mutex::default(),
             owners: owners::OwnerCache::default(),

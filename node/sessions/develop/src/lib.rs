@@ -1,10 +1,11 @@
 //! The agent's side of developer sessions, and its access to Kubernetes.
 //!
-//! The agent passes it the streams for the workload API, and queries it for discovered services and for intercepts. It must
-//! not know how the agent serves other dials. The tunnel can be read without this crate.
+//! [`register`] adds both to an agent. This crate must not know how the agent serves other dials, and the tunnel can be
+//! read without it.
 //!
 //! | file | contents |
 //! |---|---|
+//! | `agent/` | the services, the interceptor and the tasks that this crate adds to an agent |
 //! | `workload/` | the API for developer sessions |
 //! | `kubernetes/` | services and variables from the Kubernetes API |
 //! | `tap/` | the process that an agent adds to pods, to intercept them |
@@ -31,17 +32,17 @@
 #[path = "../../../fuzz/target_macro.rs"]
 mod target_macro;
 
-pub mod intercepts;
-pub mod kubernetes;
-pub mod remedy;
-pub mod request_error;
+mod agent;
+mod intercepts;
+mod kubernetes;
+mod remedy;
 pub mod tap;
 #[cfg_attr(not(unix), path = "workload/unsupported.rs")]
 pub mod workload;
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use mesh_agent::targets::{DiscoveredPorts, all_services};
 use mesh_config::{AgentSpec, ServiceConfig};
 use mesh_io::clock::WallClock;
 use mesh_io::http::abandoned::HalfClosedClients;
@@ -53,6 +54,7 @@ use mesh_proto::name::NodeName;
 use mesh_quic::random::Random;
 use tokio::sync::{Semaphore, watch};
 
+pub use self::agent::register;
 use self::intercepts::Intercepts;
 use self::intercepts::split::Copies;
 use self::kubernetes::KubernetesState;
@@ -70,13 +72,13 @@ const COPIES_BYTES_MAX: usize = 64 << 20;
 
 /// The state that workloads, intercepts and taps share.
 #[derive(Debug)]
-pub struct DevelopContext {
-    pub kubernetes: Arc<KubernetesState>,
-    pub intercepts: Arc<Intercepts>,
-    pub copies: Copies,
-    pub half_closed: HalfClosedClients,
+struct DevelopContext {
+    kubernetes: Arc<KubernetesState>,
+    intercepts: Arc<Intercepts>,
+    copies: Copies,
+    half_closed: HalfClosedClients,
     /// Limits the streams to the workload API.
-    pub workload_streams: Semaphore,
+    workload_streams: Semaphore,
     pod_connections: Arc<Semaphore>,
     volumes: VolumeMounts,
     config: Arc<Live<AgentSpec>>,
@@ -89,13 +91,14 @@ pub struct DevelopContext {
 }
 
 impl DevelopContext {
-    pub fn new(pool: &PoolContext) -> Arc<Self> {
+    fn new(pool: &PoolContext, discovered: Arc<DiscoveredPorts>) -> Arc<Self> {
         Arc::new(Self {
             kubernetes: Arc::new(KubernetesState::new(
                 pool.config.clone(),
                 pool.network.clone(),
                 pool.clock.clone(),
                 pool.random.clone(),
+                discovered,
             )),
             intercepts: Intercepts::new(pool.clock.clone(), pool.metrics.clone()),
             copies: Copies::new(pool.cut.clone(), COPIES_BYTES_MAX),
@@ -113,14 +116,8 @@ impl DevelopContext {
     }
 
     /// Returns the services of the config, and then those found in Kubernetes.
-    pub fn services(&self) -> Vec<ServiceConfig> {
-        let (config, discovered) = (self.config(), self.kubernetes.services.now());
-        let own: BTreeSet<_> = config.services.iter().map(|own| &own.name).collect();
-        let discovered = discovered
-            .iter()
-            .map(|service| &service.config)
-            .filter(|found| !own.contains(&found.name));
-        config.services.iter().chain(discovered).cloned().collect()
+    fn services(&self) -> Vec<ServiceConfig> {
+        all_services(&self.config(), &self.kubernetes.offered.now())
     }
 
     fn config(&self) -> Arc<AgentSpec> {

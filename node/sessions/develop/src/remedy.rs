@@ -2,6 +2,7 @@
 
 use std::sync::LazyLock;
 
+use mesh_agent::targets::AllowListWording;
 use mesh_config::{NameOrAny, WorkloadConfig};
 
 /// The manifests set it. It is not a config key, because an older image would reject that.
@@ -9,7 +10,7 @@ const INSTALLER_VARIABLE: &str = "MESH_INSTALLED_BY";
 
 /// The tool that has written the agent's config and its Role.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Installer {
+pub(crate) enum Installer {
     Helm,
     KubeInstall,
     /// The operator maintains both.
@@ -18,10 +19,8 @@ pub enum Installer {
 
 /// A setting for which each installer has a name of its own.
 #[derive(Debug, Clone, Copy)]
-pub enum Remedy {
+pub(crate) enum Remedy {
     Allow,
-    /// The same, in a message that has named the agent.
-    AllowOfPeer,
     KubectlUsers,
     Namespaces,
     Who,
@@ -38,7 +37,7 @@ pub enum Remedy {
 }
 
 impl Installer {
-    pub fn of_agent() -> Self {
+    pub(crate) fn of_agent() -> Self {
         static INSTALLER: LazyLock<Installer> =
             LazyLock::new(|| match std::env::var(INSTALLER_VARIABLE).as_deref() {
                 Ok("helm") => Installer::Helm,
@@ -46,6 +45,17 @@ impl Installer {
                 Ok(_) | Err(_) => Installer::None,
             });
         *INSTALLER
+    }
+
+    /// Returns how the agent's refusals of targets refer to `agent.allow`.
+    pub(crate) fn allow_list(self) -> AllowListWording {
+        match self {
+            Self::Helm | Self::KubeInstall => AllowListWording {
+                name: Remedy::Allow.name_for(self),
+                is_own_config: false,
+            },
+            Self::None => AllowListWording::OWN_CONFIG,
+        }
     }
 
     /// Returns how the agent gets a right that each current installation has.
@@ -83,7 +93,7 @@ pub(crate) fn in_own_table(key: &str) -> String {
 }
 
 impl Remedy {
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         self.name_for(Installer::of_agent())
     }
 
@@ -109,11 +119,6 @@ impl Remedy {
         }
         match self {
             Self::Allow => names!("agent.allow", "agent.allow", "--allow"),
-            Self::AllowOfPeer => names!(
-                "agent.allow in its config, as `mesh setup allow` does",
-                "agent.allow",
-                "--allow"
-            ),
             Self::KubectlUsers => names!(
                 "`who` of a [[kubernetes.access]] in its config",
                 "agent.who",

@@ -27,6 +27,7 @@ use futures_util::future::{Either, maybe_done, select};
 use futures_util::{StreamExt as _, stream};
 use http::{HeaderMap, HeaderValue, StatusCode, header};
 use hyper_util::rt::TokioTimer;
+use mesh_agent::extension::RequestError;
 use mesh_api::workload::{
     EVENTS_DURATION, FILE_BYTES_MAX, SERVICE, Workload, WorkloadList, WorkloadName, sha256,
 };
@@ -46,16 +47,15 @@ use tokio_util::sync::CancellationToken;
 
 use self::authenticate::authenticate;
 use self::document::Document;
-pub use self::intercept_api::supervise_intercepts;
+pub(crate) use self::intercept_api::supervise_intercepts;
 use self::pod_port::PortStream;
 use self::volume::VolumeStream;
 pub use self::volume::serve_pod_volume;
-pub use self::volume::{VolumeMounts, supervise_volumes};
+pub(crate) use self::volume::{VolumeMounts, supervise_volumes};
 use super::DevelopContext;
 use super::intercepts::ReverseConnection;
 use super::kubernetes::{self, DiscoveredWorkload};
 use super::remedy::Remedy;
-use crate::request_error::RequestError;
 
 /// The longest time for one request and its response.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(300);
@@ -70,17 +70,17 @@ const TRUNCATE_TIMEOUT: Duration = Duration::from_secs(10);
 const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Returns whether `target` is the workload API of this agent.
-pub fn is_target(agent: &DevelopContext, target: &Target) -> bool {
+pub(crate) fn is_target(agent: &DevelopContext, target: &Target) -> bool {
     matches!(target, Target::Service(name) if name.as_str() == SERVICE)
         && !agent.config().sessions.workloads.is_empty()
 }
 
 /// Serves one request on a stream that a proxy has dialled on behalf of `user`. After `idle_end`, an idle stream closes.
-pub async fn serve(
+pub(crate) async fn serve(
     agent: Arc<DevelopContext>,
     user: Principal,
     stream: TunnelStream,
-    permit: SemaphorePermit<'_>,
+    permit: Option<SemaphorePermit<'_>>,
     idle_end: CancellationToken,
 ) {
     let idle_end = IdleEnd {
@@ -131,7 +131,7 @@ async fn serve_request(
     denial: Option<String>,
     mut socket: Box<dyn Socket>,
     mut forwarding: impl Future<Output = ()> + Unpin,
-    permit: SemaphorePermit<'_>,
+    permit: Option<SemaphorePermit<'_>>,
     idle_end: IdleEnd,
 ) {
     let exchange = Box::pin(timeout(

@@ -1,12 +1,24 @@
 //! The agent of `mesh share`, a command that publishes one local port under a URL of a proxy.
 //!
-//! The command runs an ordinary agent with [`ShareOptions`]. Such an agent is called a *share*, and differs in these
-//! ways:
+//! The command runs an ordinary agent whose sole service is a [`Share`]. Such an agent is called a *share*, and differs
+//! in these ways:
 //!
 //! - It accepts dials only to the service [`SERVICE`], which leads to the shared port.
 //! - It gives up if another process of its name is connected, instead of replacing that process.
 //! - It reports its URLs and its traffic to the command, as [`ShareEvent`]s.
-//! - It can speak TLS to the shared port (`share/tls.rs`), and replace the host in requests (`share/target_host.rs`).
+//! - It can speak TLS to the shared port (`tls.rs`), and replace the host in requests (`target_host.rs`).
+//!
+//! This crate is a part of `node`, and only what `node` re-exports is stable.
+
+#![allow(
+    missing_docs,
+    reason = "most items are public only for other crates of the workspace"
+)]
+
+#[cfg(any(test, mesh_fuzz))]
+#[macro_use]
+#[path = "../../../fuzz/target_macro.rs"]
+mod target_macro;
 
 mod requests;
 mod target_host;
@@ -17,21 +29,22 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use http::uri::Authority;
+use mesh_agent::extension::{Accepted, Relay, Service, SoleService};
+use mesh_agent::targets::{DialledAddress, TargetConnection, TargetConnector};
+use mesh_io::http::abandoned::HalfClosedClients;
 use mesh_io::http::rewrite::ListeningPort;
-use mesh_io::net::{Socket, loopback, observed};
+use mesh_io::net::{BoxFuture, Socket, loopback, observed};
 use mesh_link::targets::Targets;
 use mesh_proto::refusal::Reason;
 use mesh_proto::target::{IpProtocol, Target};
 use mesh_proto::wire::members::CertificateWait;
-use mesh_proto::wire::{Members, Refused};
+use mesh_proto::wire::{Dial, Members, Refused};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use self::requests::RequestLog;
 use self::target_host::{HostRelay, ServerOrigin};
 pub use self::tls::ShareTls;
-use super::ServeContext;
-use super::targets::TargetConnection;
 
 /// The name of the only service.
 pub const SERVICE: &str = "share";
@@ -39,7 +52,7 @@ pub const SERVICE: &str = "share";
 /// The host of a shared port that may listen on either loopback address.
 pub const LOCAL_HOST: &str = "localhost";
 
-/// The settings that make an agent a share.
+/// The settings of a share.
 #[derive(Debug)]
 pub struct ShareOptions {
     /// Receives the events of the share. Events are dropped while the channel is full.
@@ -81,119 +94,37 @@ pub enum ShareEvent {
     },
 }
 
-/// The behaviour of a share. Every agent has this state, but without options it changes nothing.
+/// The service of a share.
 ///
-/// A dial (a request of a proxy for a stream) calls [`Self::check`], [`Self::connect`] and [`Self::wrap`], in this
-/// order. [`Self::members`], [`Self::name_in_use`] and [`Self::unreachable`] are not getters: they handle events, and
-/// pass them on to the command.
+/// For each dial, the agent calls [`Relay::connect`], and then forwards to that connection as to any other target.
 #[derive(Debug)]
-pub(super) struct ShareState {
-    options: Option<ShareOptions>,
+pub struct Share {
+    port: Arc<SharedPort>,
+    /// Set when a proxy has refused the name. The command then exits.
     is_refused: AtomicBool,
 }
 
-impl ShareState {
-    pub(super) fn new(options: Option<ShareOptions>) -> Self {
-        Self {
+impl Share {
+    pub fn new(options: ShareOptions) -> Self {
+        let port = SharedPort {
             options,
+            half_closed: HalfClosedClients::default(),
+        };
+        Self {
+            port: Arc::new(port),
             is_refused: AtomicBool::new(false),
         }
     }
 
-    pub(super) fn is_enabled(&self) -> bool {
-        self.options.is_some()
-    }
-
-    /// Reports the share's URLs, which a proxy sends along with the members of its cluster.
-    pub(super) fn members(&self, members: &Members) {
-        if let Some(wait) = members.certificate_wait() {
-            self.report(|| ShareEvent::NoCertificate(wait));
-        }
-        self.report(|| ShareEvent::Urls(members.share_urls()));
-    }
-
-    /// Records that a proxy has refused the agent, because another process of its name is connected.
-    pub(super) fn name_in_use(&self) {
-        // Only a share gives up. In any other agent, the flag stays `false`.
-        self.is_refused.store(self.is_enabled(), Ordering::Relaxed);
-        self.report(|| ShareEvent::NameInUse);
-    }
-
-    /// Whether this is a share whose name a proxy has refused. The command then exits.
-    pub(super) fn is_refused(&self) -> bool {
-        self.is_refused.load(Ordering::Relaxed)
-    }
-
-    /// Reports that a connection to the shared port has failed.
-    pub(super) fn unreachable(&self, refused: &Refused) {
-        self.report(|| ShareEvent::Unreachable(refused.message.clone()));
-    }
-
-    /// Refuses all targets except the shared service.
-    pub(super) fn check(&self, target: &Target) -> Result<(), Refused> {
-        if !self.is_enabled() || matches!(target, Target::Service(name) if name.as_str() == SERVICE)
-        {
-            return Ok(());
-        }
-        let message =
-            format!("this agent is a share, which does not allow {target}; dial service:{SERVICE}");
-        Err(Refused::new(Reason::NotAllowed, &message))
-    }
-
-    /// Connects to a target, with TLS if that is a shared HTTPS server.
-    pub(super) async fn connect(
-        &self,
-        targets: &Targets<'_>,
-        target: &Target,
-        until: Instant,
-    ) -> Result<Box<dyn Socket>, Refused> {
-        let Some(options) = &self.options else {
-            return Ok(targets.connect(target, until).await?);
-        };
-        // Boxed, so that the dials of other agents do not hold its state.
-        Box::pin(async move {
-            let socket = Self::connect_port(targets, target, until).await?;
-            match &options.tls {
-                Some(tls) => tls.connect(socket).await,
-                None => Ok(socket),
-            }
-        })
-        .await
-    }
-
-    /// Opens the connection to the shared port. For a share, `localhost` means both `127.0.0.1` and `::1`, as it does
-    /// for browsers.
-    async fn connect_port(
-        targets: &Targets<'_>,
-        target: &Target,
-        until: Instant,
-    ) -> Result<Box<dyn Socket>, Refused> {
-        if let Target::Host { host, port } = targets.resolve_service(IpProtocol::Tcp, target)?
-            && host.as_str() == LOCAL_HOST
-        {
-            let attempt = |address| async move {
-                targets
-                    .connect(&Target::Address(address), until)
-                    .await
-                    .map_err(Refused::from)
-            };
-            return loopback::connect(*port, attempt).await;
-        }
-        Ok(targets.connect(target, until).await?)
-    }
-
     /// Wraps `socket`, a connection to `target`, so that it reports its traffic. With TLS or `target_host`, it also
     /// puts a relay in front of the socket, which rewrites hosts and redirects.
-    pub(super) fn wrap(
+    fn wrap(
         &self,
-        agent: &Arc<ServeContext>,
+        connector: &Arc<TargetConnector>,
         target: &Target,
         socket: Box<dyn Socket>,
     ) -> TargetConnection {
-        let Some(options) = &self.options else {
-            return socket.into();
-        };
-
+        let options = &self.port.options;
         let has_tls = options.tls.is_some();
         let TargetConnection { socket, relay } = if has_tls || options.target_host.is_some() {
             let server = ServerOrigin {
@@ -205,7 +136,8 @@ impl ShareState {
             };
             // `before` returns a new socket, which leads through the relay to `socket`.
             HostRelay {
-                agent: agent.clone(),
+                port: self.port.clone(),
+                connector: connector.clone(),
                 target: target.clone(),
                 server,
             }
@@ -217,11 +149,118 @@ impl ShareState {
         let socket = observed::observe(socket, RequestLog::new(options.events.clone()));
         TargetConnection { socket, relay }
     }
+}
 
-    /// Sends an event if this agent is a share, and drops it if the channel is full.
-    fn report(&self, event: impl FnOnce() -> ShareEvent) {
-        if let Some(options) = &self.options {
-            let _ = options.events.try_send(event());
-        }
+impl Service for Share {
+    fn offers(&self, target: &Target) -> bool {
+        matches!(target, Target::Service(name) if name.as_str() == SERVICE)
     }
+
+    fn accept(&self, _: &Dial) -> Result<Option<Accepted<'_>>, Refused> {
+        Ok(Some(Accepted::Relay(self)))
+    }
+}
+
+impl Relay for Share {
+    fn connect<'a>(
+        &'a self,
+        connector: &'a Arc<TargetConnector>,
+        target: &'a Target,
+        started: Instant,
+        deadline: Duration,
+        dialled: &'a mut Option<DialledAddress>,
+    ) -> BoxFuture<'a, Result<TargetConnection, Refused>> {
+        Box::pin(async move {
+            let socket = self
+                .port
+                .connect(connector, target, started, deadline, dialled)
+                .await?;
+            Ok(self.wrap(connector, target, socket))
+        })
+    }
+}
+
+impl SoleService for Share {
+    fn instance(&self) -> Option<[u8; 16]> {
+        self.port.options.instance
+    }
+
+    fn refusal(&self, target: &Target) -> Refused {
+        let message =
+            format!("this agent is a share, which does not allow {target}; dial service:{SERVICE}");
+        Refused::new(Reason::NotAllowed, &message)
+    }
+
+    fn on_members(&self, members: &Members) {
+        if let Some(wait) = members.certificate_wait() {
+            self.port.report(ShareEvent::NoCertificate(wait));
+        }
+        self.port.report(ShareEvent::Urls(members.share_urls()));
+    }
+
+    fn on_name_in_use(&self) {
+        self.is_refused.store(true, Ordering::Relaxed);
+        self.port.report(ShareEvent::NameInUse);
+    }
+
+    fn has_given_up(&self) -> bool {
+        self.is_refused.load(Ordering::Relaxed)
+    }
+}
+
+/// The state that all connections to the shared port use.
+#[derive(Debug)]
+struct SharedPort {
+    options: ShareOptions,
+    half_closed: HalfClosedClients,
+}
+
+impl SharedPort {
+    /// Like [`TargetConnector::connect`], with TLS if the port speaks HTTPS. Reports a failure to the command.
+    async fn connect(
+        &self,
+        connector: &TargetConnector,
+        target: &Target,
+        started: Instant,
+        deadline: Duration,
+        dialled: &mut Option<DialledAddress>,
+    ) -> Result<Box<dyn Socket>, Refused> {
+        let open = async move |targets: &Targets<'_>, target: &Target, until: Instant| {
+            let socket = open_port(targets, target, until).await?;
+            match &self.options.tls {
+                Some(tls) => tls.connect(socket).await,
+                None => Ok(socket),
+            }
+        };
+        connector
+            .connect_with(target, started, deadline, dialled, open)
+            .await
+            .inspect_err(|refused| self.report(ShareEvent::Unreachable(refused.message.clone())))
+    }
+
+    /// Sends an event to the command, and drops it if the channel is full.
+    fn report(&self, event: ShareEvent) {
+        let _ = self.options.events.try_send(event);
+    }
+}
+
+/// Opens the connection to the shared port. For a share, `localhost` means both `127.0.0.1` and `::1`, as it does for
+/// browsers.
+async fn open_port(
+    targets: &Targets<'_>,
+    target: &Target,
+    until: Instant,
+) -> Result<Box<dyn Socket>, Refused> {
+    if let Target::Host { host, port } = targets.resolve_service(IpProtocol::Tcp, target)?
+        && host.as_str() == LOCAL_HOST
+    {
+        let attempt = |address| async move {
+            targets
+                .connect(&Target::Address(address), until)
+                .await
+                .map_err(Refused::from)
+        };
+        return loopback::connect(*port, attempt).await;
+    }
+    Ok(targets.connect(target, until).await?)
 }

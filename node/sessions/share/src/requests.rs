@@ -1,6 +1,6 @@
 //! Reports the traffic of a connection to the shared port, so that `mesh share` can print it.
 //!
-//! The parent module attaches a [`RequestLog`] to each such connection. It only observes the bytes, and changes none.
+//! The share attaches a [`RequestLog`] to each such connection. It only observes the bytes, and changes none.
 //! It sends one [`ShareEvent::Request`] for each HTTP/1 request. For a connection of another protocol, it sends one
 //! [`ShareEvent::Connection`] with the totals at the end.
 

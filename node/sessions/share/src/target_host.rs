@@ -4,15 +4,15 @@
 //! reject a host that they do not know. With `--target-host HOST`, the agent therefore makes each request look as if a
 //! browser had sent it to `HOST`, and maps redirects back. For `--target-host app` and the site `https://shop.test`:
 //!
-//! | field | arrives as | is passed on as |
+//! | header | arrives as | is passed on as |
 //! |---|---|---|
 //! | `Host` | `shop.test` | `app` |
 //! | `Origin`, `Referer` | `https://shop.test` | `http://app` |
 //! | `Location`, `Content-Location`, `Refresh` of a response | `http://app/a` | `https://shop.test/a` |
 //!
-//! The option also removes `Forwarded` and the `X-Forwarded-*` fields that reveal the public URL. Rails rejects an
+//! The option also removes `Forwarded` and the `X-Forwarded-*` headers that reveal the public URL. Rails rejects an
 //! unknown name in `X-Forwarded-Host` too, and frameworks compare `Origin` with a URL that they build from those
-//! fields. A site has a similar setting, `target_host`, which the proxy applies, and which keeps these fields.
+//! headers. A site has a similar setting, `target_host`, which the proxy applies, and which keeps these headers.
 //!
 //! Without the option, [`HostRelay`] is used only if the shared server speaks HTTPS, and it rewrites only redirects.
 //! The proxy cannot do that, because it does not know that the server's URLs begin with `https`.
@@ -23,7 +23,7 @@ use std::sync::Arc;
 use http::header::{CONTENT_LOCATION, HOST, LOCATION};
 use http::uri::Authority;
 use http::{HeaderMap, HeaderValue, Request, Response, Uri};
-use mesh_develop::intercepts::split::CONNECT_TIMEOUT;
+use mesh_agent::targets::{CONNECT_TIMEOUT, TargetConnection, TargetConnector};
 use mesh_io::http::abandoned::HalfClosedClients;
 use mesh_io::http::rewrite::{self, ListeningPort, UrlParts, WebOrigin};
 use mesh_io::http::transparent::{self, Handler, RelayBody, Upstream};
@@ -32,15 +32,13 @@ use mesh_io::slots::ApplicationId;
 use mesh_proto::target::Target;
 use tokio::time::Instant;
 
-use super::SERVICE;
-use crate::serve::ServeContext;
-use crate::serve::targets::{TargetConnection, connect_target};
+use super::{SERVICE, SharedPort};
 
 const X_FORWARDED_HOST: &str = "x-forwarded-host";
 const X_FORWARDED_PROTO: &str = "x-forwarded-proto";
 
-/// The fields that describe the public URL. A load balancer in front of the proxy may add the last three.
-const PUBLIC_URL_FIELDS: [&str; 6] = [
+/// The headers that describe the public URL. A load balancer in front of the proxy may add the last three.
+const PUBLIC_URL_HEADERS: [&str; 6] = [
     "forwarded",
     X_FORWARDED_HOST,
     X_FORWARDED_PROTO,
@@ -52,7 +50,8 @@ const PUBLIC_URL_FIELDS: [&str; 6] = [
 /// The [`Handler`] of an HTTP relay for one connection to the shared port. It applies a [`HostMapping`] to each request
 /// and its response, and connects to `target` again if the relay needs a new connection.
 pub(super) struct HostRelay {
-    pub(super) agent: Arc<ServeContext>,
+    pub(super) port: Arc<SharedPort>,
+    pub(super) connector: Arc<TargetConnector>,
     pub(super) target: Target,
     pub(super) server: ServerOrigin,
 }
@@ -70,10 +69,7 @@ impl HostRelay {
     /// Puts the relay in front of `socket`, the connection to the shared server. Returns an in-memory pipe that the
     /// caller uses in place of `socket`, together with the future that runs the relay.
     pub(super) fn before(self, socket: Box<dyn Socket>) -> TargetConnection {
-        let mut leave = self.agent.pool.leaving.subscribe();
-        let leaving = Box::pin(async move {
-            let _ = leave.wait_for(Option::is_some).await;
-        });
+        let leaving = self.connector.leaving();
         let (near, relay) =
             pipe::through(|far| transparent::serve(far, Some(socket), Box::new(self), leaving));
         near.set_reset_on_close(true);
@@ -87,23 +83,23 @@ impl HostRelay {
 impl Handler for HostRelay {
     fn connect(&self) -> BoxFuture<'_, io::Result<Box<dyn Socket>>> {
         Box::pin(async move {
-            connect_target(
-                &self.agent,
-                &self.target,
-                Instant::now(),
-                CONNECT_TIMEOUT,
-                &mut None,
-            )
-            .await
-            .inspect_err(|refused| self.agent.share.unreachable(refused))
-            .map_err(|refused| io::Error::other(refused.message))
+            self.port
+                .connect(
+                    &self.connector,
+                    &self.target,
+                    Instant::now(),
+                    CONNECT_TIMEOUT,
+                    &mut None,
+                )
+                .await
+                .map_err(|refused| io::Error::other(refused.message))
         })
     }
 
     /// Returns the counter of half-closed clients: those that have finished sending and still wait for a response.
     /// Their number is limited, because a server that hangs never ends their connections.
     fn half_closed_clients(&self) -> Option<(&HalfClosedClients, ApplicationId)> {
-        Some((&self.agent.develop.half_closed, ApplicationId::of(SERVICE)))
+        Some((&self.port.half_closed, ApplicationId::of(SERVICE)))
     }
 
     fn exchange<'a>(
@@ -132,7 +128,7 @@ struct HostMapping<'a> {
 }
 
 impl<'a> HostMapping<'a> {
-    /// Reads the public scheme and host from the `X-Forwarded-*` fields of `request`. Without them, these are `http`
+    /// Reads the public scheme and host from the `X-Forwarded-*` headers of `request`. Without them, these are `http`
     /// and the host of the request.
     fn new<B>(request: &Request<B>, server: &'a ServerOrigin) -> Self {
         let first = |name: &str| {
@@ -192,13 +188,13 @@ impl<'a> HostMapping<'a> {
         if !needs_host {
             headers.remove(HOST);
         }
-        for name in PUBLIC_URL_FIELDS {
+        for name in PUBLIC_URL_HEADERS {
             headers.remove(name);
         }
         Ok(())
     }
 
-    /// Replaces the server's own URLs in the fields of a response with public ones.
+    /// Replaces the server's own URLs in the headers of a response with public ones.
     fn to_client(&self, headers: &mut HeaderMap) {
         for name in [LOCATION, CONTENT_LOCATION] {
             rewrite::field(headers, name, &|url| self.public_url(url));
@@ -246,8 +242,9 @@ fuzz_target!(
             },
         };
         // A mapped URL never leads to a third host.
-        let leads_to =
-            |url: &str, host: &str| UrlParts::parse(url).is_some_and(|it| it.authority == host);
+        let leads_to = |url: &str, host: &str| {
+            UrlParts::parse(url).is_some_and(|parts| parts.authority == host)
+        };
         assert!(
             mapping
                 .public_url(url)
@@ -286,7 +283,8 @@ mod tests {
     }
 
     fn mapped(request: http::request::Builder) -> Request<()> {
-        let (mut request, host) = (request.body(()).unwrap(), server("app:81"));
+        let mut request = request.body(()).unwrap();
+        let host = server("app:81");
         HostMapping::new(&request, &host)
             .to_target(&mut request)
             .unwrap();
@@ -345,7 +343,8 @@ mod tests {
             ("app", "/login?next=http://app/", None),
             ("app", "editor://app/", None),
         ] {
-            let (host, mut headers) = (server(host), HeaderMap::new());
+            let host = server(host);
+            let mut headers = HeaderMap::new();
             headers.insert(LOCATION, HeaderValue::from_bytes(url.as_bytes()).unwrap());
             headers.insert(
                 REFRESH,

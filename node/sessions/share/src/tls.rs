@@ -2,13 +2,14 @@
 //!
 //! Requests arrive from the proxy as plain HTTP, so the agent is the TLS client. Development servers usually have
 //! self-signed certificates, which are accepted only at a loopback address, where no third party is on the way. The
-//! parent module calls [`ShareTls::connect`] for each new connection to the shared port.
+//! share calls [`ShareTls::connect`] for each new connection to the shared port.
 
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
+use mesh_agent::targets::server_name;
 use mesh_io::clock::WallClock;
 use mesh_io::net::{Socket, delegate};
 use mesh_link::web_client;
@@ -18,8 +19,6 @@ use rustls::ClientConfig;
 use rustls_pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_rustls::{TlsConnector, TlsStream};
-
-use crate::serve::health::server_name;
 
 /// The TLS client of a share whose server speaks HTTPS.
 ///

@@ -17,7 +17,7 @@ use tokio::time::Instant;
 
 use super::LoginError;
 use super::provider::Provider;
-use crate::identity::IdentityContext;
+use crate::SignerContext;
 
 /// How long fetched keys are used.
 const AGE_MAX: Duration = Duration::from_secs(3600);
@@ -43,7 +43,7 @@ struct CachedProvider {
 impl ProviderCache {
     pub(super) async fn get(
         &self,
-        agent: &IdentityContext,
+        agent: &SignerContext,
         issuer: &str,
     ) -> Result<Arc<Provider>, LoginError> {
         self.not_older_than(AGE_MAX, agent, issuer).await
@@ -52,7 +52,7 @@ impl ProviderCache {
     /// Whether the issuer has signed the token. If its known keys have not, it may have a new one.
     pub(super) async fn verifies(
         &self,
-        agent: &IdentityContext,
+        agent: &SignerContext,
         issuer: &str,
         token: &Token<'_>,
     ) -> Result<bool, LoginError> {
@@ -68,7 +68,7 @@ impl ProviderCache {
     async fn not_older_than(
         &self,
         age_max: Duration,
-        agent: &IdentityContext,
+        agent: &SignerContext,
         issuer: &str,
     ) -> Result<Arc<Provider>, LoginError> {
         let (route, (began, latest)) = {
@@ -112,15 +112,13 @@ impl ProviderCache {
 }
 
 pub(super) fn fetch(
-    agent: &IdentityContext,
+    agent: &SignerContext,
     issuer: &str,
     (ca, http_proxy): (Option<Authorities>, Option<HttpProxy>),
 ) -> Fetch {
-    let (network, clock, issuer) = (
-        agent.pool.network.clone(),
-        agent.pool.clock.clone(),
-        issuer.to_owned(),
-    );
+    let network = agent.pool.network.clone();
+    let clock = agent.pool.clock.clone();
+    let issuer = issuer.to_owned();
     let fetch = async move {
         let load = move || web_client::provider_tls_config(ca.as_ref(), &clock);
         let tls = disk::run_blocking(Path::new("the system's authorities"), load)

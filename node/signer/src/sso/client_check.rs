@@ -17,7 +17,7 @@ use tokio::time::{sleep, timeout};
 use super::provider::{OauthError, TOKEN_ENDPOINT};
 use super::registration::ClientKind;
 use super::{LOG_TARGET, SsoService, cache};
-use crate::identity::IdentityContext;
+use crate::SignerContext;
 
 /// The least time between two checks, however many logins fail.
 const INTERVAL_MIN: Duration = Duration::from_secs(5);
@@ -50,7 +50,7 @@ impl ClientCheck {
     /// Takes the provider's answer to a request of a login.
     pub(super) fn observe(
         &self,
-        agent: &IdentityContext,
+        agent: &SignerContext,
         kind: ClientKind,
         answer: &Result<Claims, OauthError>,
     ) {
@@ -60,7 +60,7 @@ impl ClientCheck {
             Err(error)
                 if CONCLUSIVE_ERRORS
                     .iter()
-                    .any(|it| error.text.starts_with(it)) =>
+                    .any(|prefix| error.text.starts_with(prefix)) =>
             {
                 self.conclude(agent, kind, Some(error));
             }
@@ -76,13 +76,13 @@ impl ClientCheck {
         *self.web_redirect.lock() = Some(address.to_owned());
     }
 
-    fn conclude(&self, agent: &IdentityContext, kind: ClientKind, rejection: Option<&OauthError>) {
+    fn conclude(&self, agent: &SignerContext, kind: ClientKind, rejection: Option<&OauthError>) {
         self.is_conclusive[kind as usize].store(rejection.is_some(), Ordering::Relaxed);
         self.report(agent, kind, rejection);
     }
 
     /// The service fails its check while the provider rejects either client.
-    fn report(&self, agent: &IdentityContext, kind: ClientKind, rejection: Option<&OauthError>) {
+    fn report(&self, agent: &SignerContext, kind: ClientKind, rejection: Option<&OauthError>) {
         let Ok(name) = sso::SERVICE.parse() else {
             return;
         };
@@ -109,16 +109,15 @@ impl ClientCheck {
     }
 }
 
-/// Checks each new secret, and a client whenever a login casts doubt on it. At a signer, it never completes.
-pub(crate) async fn run(agent: Arc<IdentityContext>) {
-    let Some(signer) = &agent.signer else { return };
+/// Checks each new secret, and a client whenever a login casts doubt on it. Never completes.
+pub(crate) async fn run(agent: Arc<SignerContext>, service: Arc<SsoService>) {
     tokio::join!(
-        follow_config(&agent, &signer.sso, ClientKind::Native),
-        follow_config(&agent, &signer.sso, ClientKind::Web)
+        follow_config(&agent, &service, ClientKind::Native),
+        follow_config(&agent, &service, ClientKind::Web)
     );
 }
 
-async fn follow_config(agent: &IdentityContext, service: &SsoService, kind: ClientKind) {
+async fn follow_config(agent: &SignerContext, service: &SsoService, kind: ClientKind) {
     let mut changes = agent.pool.config.changes();
     loop {
         let checked = agent.config().keys.sso.clone();
@@ -137,7 +136,7 @@ async fn follow_config(agent: &IdentityContext, service: &SsoService, kind: Clie
     }
 }
 
-async fn watch(agent: &IdentityContext, service: &SsoService, kind: ClientKind, has_secret: bool) {
+async fn watch(agent: &SignerContext, service: &SsoService, kind: ClientKind, has_secret: bool) {
     let state = &service.client_check;
     let requested = &state.requested[kind as usize];
     if !has_secret {
@@ -163,7 +162,7 @@ async fn watch(agent: &IdentityContext, service: &SsoService, kind: ClientKind, 
 
 /// Returns `None` if the provider does not answer, or is too busy.
 async fn check(
-    agent: &IdentityContext,
+    agent: &SignerContext,
     service: &SsoService,
     kind: ClientKind,
 ) -> Option<Result<(), OauthError>> {

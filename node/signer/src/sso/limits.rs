@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use http::header::FORWARDED;
 use http::{HeaderMap, StatusCode};
-use mesh_develop::request_error::RequestError;
+use mesh_agent::extension::RequestError;
 use mesh_proto::principal::Principal;
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -38,8 +38,8 @@ impl Client {
     /// Only an ingress is believed. It appends the last element of `Forwarded`.
     pub(super) fn of(principal: &Principal, headers: &HeaderMap) -> Self {
         let address = || {
-            let field = headers.get_all(FORWARDED).into_iter().next_back()?;
-            last_address(field.as_bytes())
+            let header = headers.get_all(FORWARDED).into_iter().next_back()?;
+            last_address(header.as_bytes())
         };
         let is_ingress = matches!(principal, Principal::Ingress(_));
         Self::at(principal, is_ingress.then(address).flatten())
@@ -62,8 +62,8 @@ impl fmt::Display for Client {
     }
 }
 
-fn last_address(field: &[u8]) -> Option<IpAddr> {
-    let element = str::from_utf8(field.rsplit(|byte| *byte == b',').next()?).ok()?;
+fn last_address(header: &[u8]) -> Option<IpAddr> {
+    let element = str::from_utf8(header.rsplit(|byte| *byte == b',').next()?).ok()?;
     let text = element.trim().split(';').next()?.strip_prefix("for=")?;
     text.trim_matches(['"', '[', ']']).parse().ok().map(host_of)
 }
@@ -190,7 +190,7 @@ mod tests {
 
     #[test]
     fn only_the_element_of_the_ingress_names_the_client() {
-        for (principal, field, client) in [
+        for (principal, header, client) in [
             ("ingress:web", "for=192.0.2.1;proto=https", "192.0.2.1"),
             ("ingress:web", "for=10.0.0.1, for=192.0.2.1", "192.0.2.1"),
             ("ingress:web", "for=\"[2001:db8::7]\"", "2001:db8::/64"),
@@ -198,7 +198,7 @@ mod tests {
             ("ingress:web", "for=10.0.0.1, for=unknown", "ingress:web"),
             ("user:bob", "for=192.0.2.1", "user:bob"),
         ] {
-            let headers = HeaderMap::from_iter([(FORWARDED, field.parse().unwrap())]);
+            let headers = HeaderMap::from_iter([(FORWARDED, header.parse().unwrap())]);
             let found = Client::of(&principal.parse().unwrap(), &headers);
             assert_eq!(found.to_string(), client);
         }

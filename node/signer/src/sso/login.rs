@@ -8,10 +8,10 @@ use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
 use certs::{BACKDATED_SECS, Identity, Inspection, Kind, Validity};
 use http::StatusCode;
+use mesh_agent::extension::RequestError;
 use mesh_api::jws::{Claims, Token, text_of};
 use mesh_api::sso::{self, Pending};
 use mesh_config::{JobRule, SsoKeys};
-use mesh_develop::request_error::RequestError;
 use mesh_link::denied;
 use mesh_proto::name::{NodeName, UserGroup};
 use rustls_pki_types::CertificateDer;
@@ -21,13 +21,13 @@ use super::limits::Client;
 use super::provider::{Provider, TOKEN_ENDPOINT};
 use super::registration::{ClientKind, Registration};
 use super::{LoginError, SsoService, rules, token};
-use crate::identity::IdentityContext;
+use crate::SignerContext;
 
 const JOB_LIFETIME: Duration = Duration::from_secs(3600);
 
 #[derive(Clone)]
 pub(super) struct Caller {
-    pub(super) agent: Arc<IdentityContext>,
+    pub(super) agent: Arc<SignerContext>,
     pub(super) service: Arc<SsoService>,
     pub(super) client: Client,
 }
@@ -230,7 +230,8 @@ impl<'a> Login<'a> {
         let rule = self.find_signed(candidates, &token).await?;
         self.account = Some(rules::account(claims));
         let agent = &self.caller.agent;
-        let (audience, now) = (agent.pool.cluster.as_str(), agent.pool.clock.unix_time());
+        let audience = agent.pool.cluster.as_str();
+        let now = agent.pool.clock.unix_time();
         token::check(claims, &rule.issuer, audience, now).map_err(bad_token)?;
         self.claims = Some(claims.clone());
         if matching.is_empty() {
@@ -271,7 +272,7 @@ impl<'a> Login<'a> {
         let now = self.caller.agent.pool.clock.unix_time();
         let end = now.saturating_add_unsigned(user.lifetime.as_secs());
         // The entry `issued-before` of a deny list assumes this start.
-        Validity::between(now - BACKDATED_SECS, end).map_err(|it| internal(&it))
+        Validity::between(now - BACKDATED_SECS, end).map_err(|error| internal(&error))
     }
 
     /// Returns the identity of a user, unless the deny list has it.

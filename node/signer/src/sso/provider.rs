@@ -115,7 +115,7 @@ pub async fn check(client: WebClient, keys: &SsoKeys) -> Result<CheckedProvider,
             }
         }
         checked.has_groups_scope &=
-            provider.lists("scopes_supported", |it| it == "groups") == Some(true);
+            provider.lists("scopes_supported", |scope| scope == "groups") == Some(true);
     }
     Ok(checked)
 }
@@ -128,7 +128,9 @@ fn check_features(provider: &Provider, needs_device: bool) -> Result<Vec<String>
     }
     let lacks = |list, is_wanted| provider.lists(list, is_wanted) == Some(false);
     let mut warnings = Vec::new();
-    if lacks("code_challenge_methods_supported", |it| it == "S256") {
+    if lacks("code_challenge_methods_supported", |method| {
+        method == "S256"
+    }) {
         warnings.push("the provider does not offer PKCE with S256: enable it there".to_owned());
     }
     if lacks("id_token_signing_alg_values_supported", jws::is_supported) {
@@ -173,7 +175,8 @@ impl Provider {
 
     /// A person must have the same name at sites as with `mesh login`, or a denial would miss one of them.
     pub(super) fn check_names(&self, keys: &SsoKeys, kind: ClientKind) -> Result<(), String> {
-        let is_public = self.lists("subject_types_supported", |it| it != "public") == Some(false);
+        let is_public =
+            self.lists("subject_types_supported", |kind| kind != "public") == Some(false);
         if kind == ClientKind::Web && keys.name_claim == "sub" && !is_public {
             return Err("the provider can give a person another subject at each client (pairwise), so sites cannot \
                         use the claim sub for names: set sso.name_claim to another one, such as email".into());
@@ -204,7 +207,9 @@ impl Provider {
         form.extend(secret.map(|secret| ("client_secret", secret)));
         let methods = "token_endpoint_auth_methods_supported";
         let mut first_error = None;
-        if secret.is_none() || self.lists(methods, |it| it == "client_secret_post") == Some(true) {
+        if secret.is_none()
+            || self.lists(methods, |method| method == "client_secret_post") == Some(true)
+        {
             match self.submit(Request::post(url), &form, &form).await? {
                 Err(error) if secret.is_some() && error.rejects_secret() => {}
                 Err(error) if secret.is_some() && error.code == UNAUTHORIZED_CLIENT => {
@@ -214,7 +219,7 @@ impl Provider {
             }
         }
         let [id, secret] =
-            [client.id, secret.unwrap_or_default()].map(|it| utf8_percent_encode(it, RESERVED));
+            [client.id, secret.unwrap_or_default()].map(|part| utf8_percent_encode(part, RESERVED));
         let basic = BASE64.encode(format!("{id}:{secret}").as_bytes());
         let request = Request::post(url).header(AUTHORIZATION, format!("Basic {basic}"));
         // Some providers read a device's client only from the form. Others reject a token request that names it twice.
@@ -241,7 +246,8 @@ impl Provider {
         let request = request.header(CONTENT_TYPE, "application/x-www-form-urlencoded");
         let response = send(&self.client, request, body.into()).await;
         let response = response.map_err(LoginError::Provider)?;
-        let (status, answer) = (response.status(), object(response.body()));
+        let status = response.status();
+        let answer = object(response.body());
         let answer = answer.filter(|_| !status.is_server_error());
         match answer {
             Some(answer) if text_of(&answer, "error").is_some() => {

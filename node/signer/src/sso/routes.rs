@@ -81,7 +81,8 @@ impl Login<'_> {
             };
             return Ok(Json(started).into_response());
         }
-        let (mut fields, mut verifier) = (vec![("scope", &*scope)], String::new());
+        let mut fields = vec![("scope", &*scope)];
+        let mut verifier = String::new();
         let mut answer = provider.post(DEVICE_ENDPOINT, client, &fields).await?;
         // RFC 8628 has no PKCE, but Keycloak requires it here too if the client must use it in the browser.
         if matches!(&answer, Err(error) if error.code == "invalid_request") {
@@ -182,7 +183,8 @@ impl Login<'_> {
             service, client, ..
         } = self.caller;
         let validity = self.validity(&user)?;
-        let groups = Vec::from_iter(user.groups.iter().map(UserGroup::as_str)).join(",");
+        let groups: Vec<_> = user.groups.iter().map(UserGroup::as_str).collect();
+        let groups = groups.join(",");
         let signed = certs::sso::sign(
             &service.authority,
             request,
@@ -202,13 +204,13 @@ impl Login<'_> {
         tracing::info!(
             target: "audit", who = %client, action = %"login", identity = %signed.identity, groups, issuer, subject,
             serial = inspected.serial, until = %format_utc(signed.validity.not_after()), email,
-            ssh_serial = ssh.as_ref().map(|it| it.serial.to_string()), "issued a certificate"
+            ssh_serial = ssh.as_ref().map(|ssh| ssh.serial.to_string()), "issued a certificate"
         );
         Ok(Finished {
             certificate: signed.cert_pem,
             ca: service.authority.certificates_pem(),
             proxies: self.keys.proxies.clone(),
-            ssh_certificate: ssh.map(|it| it.text),
+            ssh_certificate: ssh.map(|ssh| ssh.text),
         })
     }
 }
@@ -255,7 +257,7 @@ fuzz_target!(
         };
         std::hint::black_box((
             device_start(&claims),
-            crate::identity::signer::sso::token::check(&claims, "i", "c", 1).ok(),
+            crate::sso::token::check(&claims, "i", "c", 1).ok(),
         ));
         match rules::person(&keys, &claims) {
             Ok((name, groups)) => assert!(name.as_str().starts_with("sso-") && groups.len() == 1),

@@ -58,7 +58,7 @@ pub(super) fn report(used: &BTreeSet<&str>, claims: &Claims, verdict: TestVerdic
         ((*name).to_owned(), find(claims, name).map(text))
     };
     let names = claims.keys().map(String::as_str);
-    let others = Vec::from_iter(names.filter(|name| !used.contains(name)));
+    let others: Vec<_> = names.filter(|name| !used.contains(name)).collect();
     Tested {
         claims: used.iter().map(entry).collect(),
         other_claims: shortened(others.join(", "), EXPLANATION_BYTES_MAX),
@@ -142,10 +142,7 @@ pub(super) fn person(
 }
 
 /// Returns the name of the person with this email address, if the address alone determines it.
-pub(in crate::identity::signer) fn name_of_address(
-    keys: &SsoKeys,
-    address: &str,
-) -> Result<NodeName, String> {
+pub(crate) fn name_of_address(keys: &SsoKeys, address: &str) -> Result<NodeName, String> {
     if keys.issuer.is_none() {
         return Err("the signer has no single sign-on for people (sso.issuer)".into());
     }
@@ -183,7 +180,7 @@ pub(super) fn explain(rules: &mut dyn Iterator<Item = &RequiredClaims>, claims: 
         // Entra ID refers to an API instead.
         None if claims
             .get("_claim_names")
-            .is_some_and(|it| it.get(name).is_some()) =>
+            .is_some_and(|names| names.get(name).is_some()) =>
         {
             format!(
                 "the provider has omitted the claim {name}, because the person has too many groups (let it send only those assigned to the application)"
@@ -223,7 +220,10 @@ fn find<'a>(claims: &'a Claims, name: &str) -> Option<&'a Value> {
         name.match_indices('.')
             .find_map(|(dot, _)| find(claims.get(&name[..dot])?.as_object()?, &name[dot + 1..]))
     };
-    claims.get(name).filter(|it| !it.is_null()).or_else(nested)
+    claims
+        .get(name)
+        .filter(|value| !value.is_null())
+        .or_else(nested)
 }
 
 /// Maps an account to a name that no other account gets. With `domain`, the account is an address, whose case does
@@ -243,7 +243,11 @@ fn user_name(
         (None, _) => (&*lower, account.to_owned()),
         (Some(_), Some(local)) => (local, local.to_owned()),
         // A local part can resemble a whole address, but has no capitals here.
-        (Some(_), None) if other_domains.iter().any(|it| local_part(it).is_some()) => {
+        (Some(_), None)
+            if other_domains
+                .iter()
+                .any(|domain| local_part(domain).is_some()) =>
+        {
             (&*lower, format!("ADDRESS:{lower}"))
         }
         (Some(domain), None) => {

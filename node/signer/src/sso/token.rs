@@ -72,7 +72,9 @@ fn time(claims: &Claims, name: &str) -> Result<Option<i64>, String> {
     let secs = |value: &Value| Some(value.as_f64()? as i64);
     let invalid = || format!("has an invalid time ({name})");
     let value = claims.get(name);
-    value.map(|it| secs(it).ok_or_else(invalid)).transpose()
+    value
+        .map(|value| secs(value).ok_or_else(invalid))
+        .transpose()
 }
 
 fn unexpected(claims: &Claims, name: &str, noun: &str, expected: &str) -> String {

@@ -9,9 +9,9 @@ use axum::response::{IntoResponse as _, Response};
 use certs::format_utc;
 use certs::ticket::Ticket;
 use http::StatusCode;
+use mesh_agent::extension::RequestError;
 use mesh_api::sso::switch_prompt;
 use mesh_api::sso::web::{CALLBACK_PATH, IssuedTicket, TicketRequest, WebStart, WebStartRequest};
-use mesh_develop::request_error::RequestError;
 use mesh_io::message::shortened;
 use mesh_link::renewal;
 use mesh_proto::name::UserGroup;
@@ -22,7 +22,7 @@ use super::login::{Body, Caller, Login, Progress, internal, within};
 use super::provider::AUTHORIZATION_ENDPOINT;
 use super::registration::ClientKind;
 use super::{LoginError, rules};
-use crate::identity::signer;
+use crate::renew;
 
 /// The time limit for all requests to the provider. It leaves time for an answer within [`renewal::EXCHANGE_TIMEOUT`].
 const PROVIDER_TIMEOUT: Duration = Duration::from_secs(8);
@@ -30,8 +30,8 @@ const PROVIDER_TIMEOUT: Duration = Duration::from_secs(8);
 /// The longest host name in the log, in bytes.
 const HOST_BYTES_MAX: usize = 253;
 
-pub(in crate::identity::signer) async fn start(
-    State(proxy): State<signer::Caller>,
+pub(crate) async fn start(
+    State(proxy): State<renew::Caller>,
     body: Body,
 ) -> Result<Response, RequestError> {
     let request: WebStartRequest = request_of(&proxy, body)?;
@@ -42,8 +42,8 @@ pub(in crate::identity::signer) async fn start(
     Ok(result.unwrap_or_else(|error| login.refuse(error)))
 }
 
-pub(in crate::identity::signer) async fn redeem(
-    State(proxy): State<signer::Caller>,
+pub(crate) async fn redeem(
+    State(proxy): State<renew::Caller>,
     body: Body,
 ) -> Result<Response, RequestError> {
     let request: TicketRequest = request_of(&proxy, body)?;
@@ -56,7 +56,7 @@ pub(in crate::identity::signer) async fn redeem(
 }
 
 /// Parses the request if a proxy has sent it. The parser's error could quote a code, so it is not used.
-fn request_of<T: DeserializeOwned>(caller: &signer::Caller, body: Body) -> Result<T, RequestError> {
+fn request_of<T: DeserializeOwned>(caller: &renew::Caller, body: Body) -> Result<T, RequestError> {
     if !renewal::is_proxy(&caller.principal) {
         let why = "only proxies may log people in at sites";
         return Err(RequestError(StatusCode::FORBIDDEN, why.into()));
@@ -69,7 +69,7 @@ fn request_of<T: DeserializeOwned>(caller: &signer::Caller, body: Body) -> Resul
 }
 
 fn admit(
-    proxy: signer::Caller,
+    proxy: renew::Caller,
     visitor: Option<IpAddr>,
 ) -> Result<(Caller, ClientPermit), RequestError> {
     let caller = Caller {
@@ -112,9 +112,11 @@ impl Login<'_> {
                 "the provider confirmed no account".into(),
             ));
         };
-        let (identity, validity) = (self.check_user(&user)?, self.validity(&user)?);
+        let identity = self.check_user(&user)?;
+        let validity = self.validity(&user)?;
         user.groups.retain(|group| request.groups.contains(group));
-        let groups = Vec::from_iter(user.groups.iter().map(UserGroup::as_str)).join(",");
+        let groups: Vec<_> = user.groups.iter().map(UserGroup::as_str).collect();
+        let groups = groups.join(",");
         let ticket = Ticket {
             name: user.name,
             groups: user.groups,

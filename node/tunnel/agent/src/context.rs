@@ -3,7 +3,7 @@
 use std::sync::{Arc, OnceLock};
 
 use mesh_config::{AgentSpec, AuthFiles, DenyList, Reloaded};
-use mesh_develop::DevelopContext;
+use mesh_io::net::BoxFuture;
 use mesh_link::denied::{Authorities, DenialRole, Denials};
 use mesh_link::observe::problems::{LastReload, Rejection};
 use mesh_link::renewal::RenewalHistory;
@@ -12,17 +12,15 @@ use mesh_proto::wire::problems::AgentProblem;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use crate::extension::{Extensions, SoleService};
 use crate::identity::IdentityContext;
-use crate::identity::signer::sso;
 use crate::serve::ServeContext;
-use crate::serve::share::ShareOptions;
 
 /// The state of a whole agent.
 #[derive(Debug)]
 pub struct AgentContext {
     pub(super) serve: Arc<ServeContext>,
     pub(super) identity: Arc<IdentityContext>,
-    pub(super) develop: Arc<DevelopContext>,
     pub(super) pool: Arc<PoolContext>,
     pub(super) started: Instant,
     /// When the shutdown began.
@@ -32,11 +30,13 @@ pub struct AgentContext {
 }
 
 impl AgentContext {
+    /// Also returns the tasks of the extensions, which the caller must spawn.
     pub(super) fn new(
         parts: PoolParts,
         config: AgentSpec,
-        share: Option<ShareOptions>,
-    ) -> Arc<Self> {
+        extend: fn(&Arc<PoolContext>, &mut Extensions),
+        sole_service: Option<Arc<dyn SoleService>>,
+    ) -> (Arc<Self>, Vec<BoxFuture<'static, ()>>) {
         parts.node_metrics.set_config_digest(config.config_digest());
         let renewals = RenewalHistory::new(&config.renewal);
         let role = if config.renewal.serves.is_some() {
@@ -51,18 +51,21 @@ impl AgentContext {
         let live = pool.config.clone();
         pool.denials
             .enforce_with(move |deny| live.edit(|config| config.deny = deny.clone()));
-        let develop = DevelopContext::new(&pool);
-        let identity = IdentityContext::new(pool.clone(), develop.kubernetes.clone());
-        Arc::new(Self {
-            serve: ServeContext::new(pool.clone(), develop.clone(), identity.clone(), share),
+
+        let mut extensions = Extensions::default();
+        extend(&pool, &mut extensions);
+        let tasks = std::mem::take(&mut extensions.tasks);
+        let identity = IdentityContext::new(pool.clone(), extensions.secret_store.take());
+        let context = Arc::new(Self {
+            serve: ServeContext::new(pool.clone(), identity.clone(), extensions, sole_service),
             identity,
-            develop,
             pool,
             started: Instant::now(),
             leaving_since: OnceLock::new(),
             renewals,
             last_reload: LastReload::default(),
-        })
+        });
+        (context, tasks)
     }
 
     /// Returns the current config.
@@ -75,7 +78,9 @@ impl AgentContext {
     pub fn reload(&self, new: AgentSpec) -> Reloaded {
         let before = self.config();
         let (config, reloaded) = before.apply_reload(new);
-        sso::warn_of_renaming(&self.identity, &config.keys.sso);
+        for service in &self.serve.services {
+            service.on_reload(&config);
+        }
         self.pool
             .node_metrics
             .set_credentials(&config.common.credentials);

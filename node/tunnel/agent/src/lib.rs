@@ -1,7 +1,7 @@
-//! The agent: connects to the targets that proxies request, and renews and signs certificates.
+//! The agent: connects to the targets that proxies request, and renews its own certificate.
 //!
-//! `mesh-pool` maintains its connections to the proxies, and passes it their streams. `mesh-develop` adds developer
-//! sessions. The agent must not know how a proxy routes, nor the store of tunnels.
+//! `mesh-pool` maintains its connections to the proxies, and passes it their streams. Other crates add services through
+//! [`extension`], and the agent must not know them. Nor must it know how a proxy routes, or the store of tunnels.
 //!
 //! `docs/internals/architecture.md` describes the folders and their order.
 //!
@@ -12,21 +12,16 @@
     reason = "most items are public only for other crates of the workspace"
 )]
 
-#[cfg(any(test, mesh_fuzz))]
-#[macro_use]
-#[path = "../../../fuzz/target_macro.rs"]
-mod target_macro;
-
 mod context;
+pub mod extension;
 mod identity;
 mod report;
 mod serve;
 mod start;
+pub mod targets;
 
 pub use self::context::AgentContext;
 pub use self::identity::applicant;
-pub use self::identity::signer::sso::{CheckedProvider, check_provider as check_sso_provider};
 pub use self::report::AgentReporter;
 pub use self::serve::embedded::{Caller, ListenError, Listener, ServiceStream};
-pub use self::serve::share;
 pub use self::start::{Agent, AgentParts, StartError};

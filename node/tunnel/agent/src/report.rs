@@ -50,7 +50,8 @@ impl AgentReporter {
 
     /// Ends an intercept. Returns whether it existed.
     pub fn end_intercept(&self, id: u64) -> bool {
-        self.context.develop.intercepts.end_by_id(id)
+        let interceptor = self.context.serve.interceptor.as_ref();
+        interceptor.is_some_and(|interceptor| interceptor.end(id))
     }
 
     /// Returns the agent's status.
@@ -60,6 +61,7 @@ impl AgentReporter {
         let common = &config.common;
         let counts = context.pool.state.counts();
         let connections = context.pool.connections.all();
+        let interceptor = context.serve.interceptor.as_ref();
         let (state, state_since) = self.state();
         StatusFields {
             role: "agent".into(),
@@ -95,9 +97,11 @@ impl AgentReporter {
                     addresses_untested: mesh_pool::address_check::is_untested(&context.pool),
                     streams: context.pool.node_metrics.streams_open(),
                     proxies: connections.iter().map(|proxy| proxy.report()).collect(),
-                    intercepts: context.develop.intercepts.reports(),
+                    intercepts: interceptor
+                        .map_or_else(Vec::new, |interceptor| interceptor.reports()),
                     services: context
-                        .develop
+                        .serve
+                        .targets
                         .services()
                         .iter()
                         .map(|service| {
@@ -134,10 +138,8 @@ impl AgentReporter {
         }
         problems.extend(context.last_reload.problems());
         problems.extend(context.pool.problems.described());
-        let (counts, failing) = (
-            context.pool.state.counts(),
-            context.pool.state.current_failure(),
-        );
+        let counts = context.pool.state.counts();
+        let failing = context.pool.state.current_failure();
         if !self.is_leaving() && counts.connected < counts.desired {
             let why = failing.map_or_else(String::new, |why| format!(": {why}"));
             problems.push(Problem::new(
@@ -153,7 +155,7 @@ impl AgentReporter {
             problems.extend(context.pool.state.failover().map(failover_problem));
         }
         let connections = context.pool.connections.all();
-        problems.extend(connections.iter().find_map(|it| it.clones.problem()));
+        problems.extend(connections.iter().find_map(|proxy| proxy.clones.problem()));
         problems.extend(health::problem(&context.serve.health));
         problems.extend(slow_readers(&context.pool.budget));
         problems.extend(dropped_log_lines());

@@ -9,22 +9,18 @@
 //! 3. [`connect`] selects and opens the [`Destination`].
 //! 4. The agent answers `Opened` or `Refused`. After `Opened`, it forwards bytes until the stream ends.
 //!
-//! A dial for UDP opens a *flow*, which carries datagrams instead of bytes. A few service names lead to the agent's
-//! *own services*, which it implements itself: the signer of certificates, access to the Kubernetes API, and the
-//! workload API for developer sessions.
+//! A dial for UDP opens a *flow*, which carries datagrams instead of bytes. A TCP dial can also name a
+//! [`Service`](crate::extension::Service), which runs in the agent's own process.
 //!
 //! | file | contents |
 //! |---|---|
 //! | `context.rs` | the state that all streams share, and the services that the agent announces to its proxies |
-//! | `targets.rs` | connects to a target that `agent.allow` permits |
-//! | `split.rs` | connects to a service, or to the developer sessions that intercept it |
 //! | `embedded.rs` | the services of an application that embeds the agent |
 //! | `access.rs` | the access log |
 //! | `revocation.rs` | checks open streams and flows again after each reload |
 //! | `resume/` | streams that survive the loss of a proxy or of a QUIC connection |
 //! | `health/` | health checks of services |
 //! | `service_listener.rs` | the listeners of `service.listen`, for clients in the agent's own network |
-//! | `share/` | the agent of `mesh share`, and the requests that it reports or rewrites |
 
 mod access;
 mod context;
@@ -33,16 +29,12 @@ pub(crate) mod health;
 mod resume;
 mod revocation;
 pub(crate) mod service_listener;
-pub mod share;
-mod split;
-mod targets;
 
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::OptionFuture;
-use mesh_develop::{kubernetes, workload};
 use mesh_io::forward;
 use mesh_io::net::Socket;
 use mesh_link::answer::{answer, refuse};
@@ -53,10 +45,9 @@ use mesh_link::observe::metrics::StreamMeter;
 use mesh_link::quic::frames::{FrameError, FrameReader};
 use mesh_link::quic::stall::StreamClient;
 use mesh_link::quic::{RecvStream, SendStream, TunnelRecv, TunnelSend, TunnelStream};
-use mesh_link::renewal;
 use mesh_pool::connections::ProxyConnectionHandle;
 use mesh_proto::refusal::Reason;
-use mesh_proto::target::{IpProtocol, Target};
+use mesh_proto::target::IpProtocol;
 use mesh_proto::wire::measured::DialReport;
 use mesh_proto::wire::{Answer, Dial, DialKind, Open, Opened, Refused, ResumeOffer, WireError};
 use tokio::sync::SemaphorePermit;
@@ -65,13 +56,9 @@ use tokio::time::Instant;
 use self::access::AccessEntry;
 pub(crate) use self::context::ServeContext;
 use self::resume::NewStream;
-use self::revocation::{flow_revoked, stream_revoked};
-use self::targets::{
-    DialledAddress, Reached, TargetConnection, connect_flow, connect_target, is_exposed,
-    probe_target,
-};
-use crate::identity::signer::sso::{self, SsoConnection};
-use crate::identity::signer::{self, Signer};
+use self::revocation::{Reached, flow_revoked, stream_revoked};
+use crate::extension::{Accepted, StreamServer};
+use crate::targets::{DialledAddress, TargetConnection};
 
 const LOG_TARGET: &str = "node::agent::session";
 
@@ -197,7 +184,7 @@ async fn stream(
 
     let recv = TunnelRecv::new(recv, meter, &context.pool.budget);
     match destination {
-        Destination::Socket(socket) | Destination::Embedded(socket) => {
+        Destination::Socket(socket) | Destination::Pipe(socket) => {
             tokio::select! {
                 biased;
                 () = stream_revoked(&context, dial, &peer) => access.note_revoked(),
@@ -208,11 +195,11 @@ async fn stream(
         }
         // The futures of this and the following arms are boxed, so that their state does not enlarge the task of every
         // plain stream.
-        Destination::Split(target) => {
+        Destination::Relayed(target) => {
             tokio::select! {
                 biased;
                 () = stream_revoked(&context, dial, &peer) => access.note_revoked(),
-                () = Box::pin(forward_split(target, TunnelStream::of(send, recv))) => {}
+                () = Box::pin(forward_relayed(target, TunnelStream::of(send, recv))) => {}
             }
         }
         Destination::Flow(target) => {
@@ -224,44 +211,9 @@ async fn stream(
             ))
             .await;
         }
-        Destination::Signer(signer) => {
-            let principal = dial.principal.clone();
+        Destination::Server(server, permit) => {
             let stream = TunnelStream::of(send, recv);
-            Box::pin(signer::serve(
-                context.identity.clone(),
-                signer,
-                principal,
-                stream,
-            ))
-            .await;
-        }
-        Destination::Sso(login) => {
-            let principal = dial.principal.clone();
-            let stream = TunnelStream::of(send, recv);
-            Box::pin(login.serve(context.identity.clone(), principal, stream)).await;
-        }
-        Destination::Kubernetes => {
-            let user = dial.actor();
-            let stream = TunnelStream::of(send, recv);
-            // Once this completes, the stream closes as soon as it is idle, and its client opens another one.
-            let leaving = connection.idle_end().cancelled_owned();
-            Box::pin(kubernetes::access::serve(
-                context.develop.clone(),
-                user,
-                stream,
-                leaving,
-            ))
-            .await;
-        }
-        Destination::Workloads(permit) => {
-            Box::pin(workload::serve(
-                context.develop.clone(),
-                dial.principal.clone(),
-                TunnelStream::of(send, recv),
-                permit,
-                connection.idle_end(),
-            ))
-            .await;
+            server.serve(dial, &connection, stream, permit).await;
         }
     }
 }
@@ -321,8 +273,8 @@ async fn pass_flow(
     .await;
 }
 
-/// Forwards between `stream` and the socket of `target`, and drives the relay behind that socket if there is one.
-async fn forward_split(target: TargetConnection, stream: TunnelStream) {
+/// Forwards between `stream` and the socket of `target`, and drives the relay behind that socket.
+async fn forward_relayed(target: TargetConnection, stream: TunnelStream) {
     if let (Err(error), _) = tokio::join!(
         forward::socket(target.socket, stream),
         OptionFuture::from(target.relay)
@@ -335,53 +287,49 @@ async fn forward_split(target: TargetConnection, stream: TunnelStream) {
 enum Destination<'a> {
     /// A direct TCP or Unix connection to the target.
     Socket(Box<dyn Socket>),
-    /// An in-memory connection to a listener of the application that embeds the agent.
-    Embedded(Box<dyn Socket>),
-    /// A connection that may lead through an HTTP relay in this process: developer sessions may intercept the target
-    /// (see [`split`]), or `mesh share` rewrites its requests.
-    Split(TargetConnection),
+    /// An in-memory connection to a service in this process.
+    Pipe(Box<dyn Socket>),
+    /// A connection that has a relay in this process.
+    Relayed(TargetConnection),
     /// A UDP socket that is connected to the target.
     Flow(Box<TargetEnd>),
-    /// The service that renews certificates, at an agent that has the authority's key.
-    Signer(Arc<Signer>),
-    /// The service that issues certificates after a login at an OpenID Connect provider.
-    Sso(SsoConnection),
-    /// The service that forwards a user's requests to the Kubernetes API server.
-    Kubernetes,
-    /// The API for developer sessions. The permit counts the stream towards the limit of such streams.
-    Workloads(SemaphorePermit<'a>),
+    /// A service in this process that takes over the stream: see [`Accepted::Stream`].
+    Server(&'a dyn StreamServer, Option<SemaphorePermit<'a>>),
+}
+
+impl From<TargetConnection> for Destination<'_> {
+    fn from(target: TargetConnection) -> Self {
+        match target.relay {
+            Some(_) => Self::Relayed(target),
+            None => Self::Socket(target.socket),
+        }
+    }
 }
 
 impl Destination<'_> {
     /// Returns what the stream is connected to, so that it can be checked again after a reload or at a request to
-    /// resume. Flows and own services have other checks, and do not use the result.
+    /// resume. Flows and servers have other checks, and do not use the result.
     fn peer(&self) -> Reached {
         match self {
             Self::Socket(socket) => Reached::Target(socket.peer_addr()),
-            Self::Split(target) => Reached::Target(target.socket.peer_addr()),
-            Self::Embedded(_) => Reached::Embedded,
-            Self::Flow(_)
-            | Self::Signer(_)
-            | Self::Sso(_)
-            | Self::Kubernetes
-            | Self::Workloads(_) => Reached::Target(None),
+            Self::Relayed(target) => Reached::Target(target.socket.peer_addr()),
+            Self::Pipe(_) => Reached::Pipe,
+            Self::Flow(_) | Self::Server(..) => Reached::Target(None),
         }
     }
 
     /// Returns the connection and the accepted offer if the stream is to be resumable, and otherwise `self`. An *offer*
     /// is the part of a dial that asks for a stream that survives the loss of its QUIC stream.
     ///
-    /// Flows and streams to the agent's own services are never resumable: they end with their QUIC stream.
+    /// Flows and the streams of servers are never resumable: they end with their QUIC stream.
     fn into_resumable(
         self,
         context: &ServeContext,
         dial: &Dial,
     ) -> Result<(TargetConnection, ResumeOffer), Self> {
         match (self, resume::accept_offer(context, dial)) {
-            (Self::Socket(socket) | Self::Embedded(socket), Some(offer)) => {
-                Ok((socket.into(), offer))
-            }
-            (Self::Split(target), Some(offer)) => Ok((target, offer)),
+            (Self::Socket(socket) | Self::Pipe(socket), Some(offer)) => Ok((socket.into(), offer)),
+            (Self::Relayed(target), Some(offer)) => Ok((target, offer)),
             (other, _) => Err(other),
         }
     }
@@ -439,9 +387,9 @@ async fn read_request(
 /// Makes the checks that all dials and all requests to resume must pass.
 ///
 /// The dial must name this agent, the agent must still accept dials, and the principal must not be on the deny list.
-/// Then the agent of `mesh share` refuses all targets but its shared port, and a dial that forbids aliases (second
-/// names of Kubernetes ports) must not name one. The authorizer of an embedding application is last. `agent.allow` is
-/// not checked here, but while connecting, because it depends on the addresses of the target.
+/// Then an agent with a sole service refuses all other targets, and a dial that forbids aliases (second names of
+/// discovered ports) must not name one. The authorizer of an embedding application is last. `agent.allow` is not
+/// checked here, but while connecting, because it depends on the addresses of the target.
 async fn authorize(
     context: &ServeContext,
     dial: &Dial,
@@ -464,15 +412,19 @@ async fn authorize(
         ));
     }
 
-    // The agent's own services check the principal at each request, and return the reason in their own protocol. They
-    // exist only for TCP, so a UDP dial to such a name is checked here.
-    if protocol == IpProtocol::Udp || !is_own_service(context, &dial.target) {
+    // Some services check the principal at each request, and return the reason in their own protocol. Services exist
+    // only for TCP, so a UDP dial to such a name is checked here.
+    if protocol == IpProtocol::Udp || !context.service_checks_deny_list(&dial.target) {
         denied::check_principal(&context.config(), &dial.principal)
             .map_err(|why| Refused::new(Reason::NotAllowed, &why))?;
     }
 
-    context.share.check(&dial.target)?;
-    targets::refuse_alias(context, dial, protocol)?;
+    if let Some(sole) = &context.sole_service
+        && !sole.offers(&dial.target)
+    {
+        return Err(sole.refusal(&dial.target));
+    }
+    context.targets.refuse_alias(dial, protocol)?;
 
     let info = || DialInfo {
         agent: dial.agent.clone(),
@@ -485,21 +437,12 @@ async fn authorize(
     Ok(())
 }
 
-/// Returns whether `target` is the signer, the Kubernetes service or the workload API of this agent. The service for
-/// single sign-on is not among them, so [`authorize`] checks the deny list for its dials.
-fn is_own_service(context: &ServeContext, target: &Target) -> bool {
-    (context.identity.signer.is_some() && renewal::is_target(target))
-        || kubernetes::access::is_target(&context.develop, target)
-        || workload::is_target(&context.develop, target)
-}
-
-/// Authorizes `dial`, and connects to its target within its deadline. It sets `dialled` unless the agent itself or a
-/// developer session serves the target.
+/// Authorizes `dial`, and connects to its target within its deadline. It sets `dialled` if it dials an address.
 ///
-/// If several kinds of destination have the name of a TCP target, the first of these applies: a service that the agent
-/// implements itself, a listener of the embedding application, and a configured, discovered or exposed service.
+/// If several kinds of destination have the name of a TCP target, the first of these applies: a service of an
+/// extension, a listener of the embedding application, and a configured, discovered or exposed service.
 async fn connect<'a>(
-    context: &'a Arc<ServeContext>,
+    context: &'a ServeContext,
     dial: &Dial,
     protocol: IpProtocol,
     dialled: &mut Option<DialledAddress>,
@@ -509,79 +452,33 @@ async fn connect<'a>(
     authorize(context, dial, protocol).await?;
 
     if protocol == IpProtocol::Udp {
-        let target = Box::pin(connect_flow(
-            context,
-            &dial.target,
-            started,
-            deadline,
-            dialled,
-        ))
-        .await?;
-        return Ok(Destination::Flow(Box::new(target)));
+        let flow = context
+            .targets
+            .connect_flow(&dial.target, started, deadline, dialled);
+        return Ok(Destination::Flow(Box::new(Box::pin(flow).await?)));
     }
 
-    if let Some(signer) = &context.identity.signer
-        && renewal::is_target(&dial.target)
-    {
-        return Ok(Destination::Signer(signer.clone()));
-    }
-    if let Some(service) = sso::find(&context.identity, &dial.target) {
-        return service.accept().map(Destination::Sso);
-    }
-    if kubernetes::access::is_target(&context.develop, &dial.target) {
-        return Ok(Destination::Kubernetes);
-    }
-    if workload::is_target(&context.develop, &dial.target) {
-        let permit = context.develop.workload_streams.try_acquire();
-        return permit.map(Destination::Workloads).map_err(|_| {
-            Refused::new(
-                Reason::Overloaded,
-                "the agent serves too many developer sessions; try again later",
-            )
-        });
+    let relay = match context.accept_by_service(dial)? {
+        Some(Accepted::Stream(server, permit)) => return Ok(Destination::Server(server, permit)),
+        Some(Accepted::Pipe(socket)) => return Ok(Destination::Pipe(socket)),
+        Some(Accepted::Relay(relay)) => Some(relay),
+        // An exposed port has no address that a probe could test.
+        None if dial.is_connect_only() && !context.is_exposed(&dial.target) => {
+            let probe = context
+                .targets
+                .probe(&dial.target, started, deadline, dialled);
+            return Box::pin(probe).await.map(Destination::Socket);
+        }
+        None => context.interceptor_of(dial),
+    };
+    if let Some(relay) = relay {
+        let connected = relay.connect(&context.targets, &dial.target, started, deadline, dialled);
+        return connected.await.map(Destination::from);
     }
 
-    if let Some(socket) = context.embedded.connect(dial)? {
-        return Ok(Destination::Embedded(socket));
-    }
-
-    // The ports of sessions and of `mesh share` are reached in ways of their own.
-    if dial.is_connect_only() && !is_exposed(context, &dial.target) && !context.share.is_enabled() {
-        return Box::pin(probe_target(
-            context,
-            &dial.target,
-            started,
-            deadline,
-            dialled,
-        ))
+    context
+        .targets
+        .connect(&dial.target, started, deadline, dialled)
         .await
-        .map(Destination::Socket);
-    }
-
-    // If the config has workloads, a developer session may serve the target. A probe bypasses the sessions and tests
-    // the real service, unless the target is a port that exists only in a session.
-    if !context.config().sessions.workloads.is_empty()
-        && (!dial.is_probe() || is_exposed(context, &dial.target))
-    {
-        return Box::pin(split::connect(
-            context,
-            &dial.target,
-            started,
-            deadline,
-            dialled,
-        ))
-        .await
-        .map(Destination::Split);
-    }
-
-    let socket = connect_target(context, &dial.target, started, deadline, dialled)
-        .await
-        .inspect_err(|refused| context.share.unreachable(refused))?;
-    // The agent of `mesh share` observes the connection, and may put an HTTP relay in front of it. In other agents,
-    // `wrap` changes nothing.
-    let target = context.share.wrap(context, &dial.target, socket);
-    Ok(match target.relay {
-        Some(_) => Destination::Split(target),
-        None => Destination::Socket(target.socket),
-    })
+        .map(Destination::Socket)
 }

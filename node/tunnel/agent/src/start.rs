@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mesh_config::{AgentSpec, Role, RoleSpec, RoleStartError, Settings};
-use mesh_develop::{kubernetes, workload};
 use mesh_io::clock::WallClock;
 use mesh_io::net::{Network, SystemNetwork};
 use mesh_io::tasks::Tasks;
@@ -13,10 +12,10 @@ use mesh_link::hooks::Hooks;
 use mesh_link::instance;
 use mesh_link::observe::metrics::{MetricsError, NodeMetrics, shards};
 use mesh_link::quic::stall::StallBudget;
-use mesh_pool::PoolParts;
 use mesh_pool::dialer::Dialer;
 use mesh_pool::leave::Leave;
 use mesh_pool::metrics::AgentMetrics;
+use mesh_pool::{PoolContext, PoolParts};
 use mesh_proto::drain::Drain;
 use mesh_proto::name::InvalidName;
 use mesh_quic::keys::EndpointKeys;
@@ -27,12 +26,12 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::context::AgentContext;
-use crate::identity::{denials, renewal, signer};
+use crate::extension::{Extensions, SoleService};
+use crate::identity::{denials, renewal};
 use crate::report::AgentReporter;
 use crate::serve::embedded::{ListenError, Listener};
 use crate::serve::health;
 use crate::serve::service_listener::ServiceListeners;
-use crate::serve::share::ShareOptions;
 
 const LOG_TARGET: &str = "node::agent";
 
@@ -44,7 +43,10 @@ pub enum StartError {
     Metrics(#[from] MetricsError),
 }
 
-/// The dependencies of an agent, beside its config. The defaults are those of a real node.
+/// The dependencies of an agent, beside its config.
+///
+/// The defaults give an agent without extensions. The public type of this name is that of `mesh-app`, whose conversion
+/// to this one adds the signer and developer sessions.
 #[derive(Debug)]
 pub struct AgentParts {
     /// The sockets and the resolver.
@@ -59,10 +61,12 @@ pub struct AgentParts {
     pub hooks: Hooks,
     /// The runtimes over which connections are distributed.
     pub shards: Vec<Handle>,
+    /// Adds the extensions. The agent calls it once, before it starts any task.
+    pub extend: fn(&Arc<PoolContext>, &mut Extensions),
 }
 
 impl AgentParts {
-    /// Uses the system's network and clock, no hooks, and the caller's runtime.
+    /// Uses the system's network and clock, no hooks, no extensions, and the caller's runtime.
     ///
     /// # Panics
     /// Panics outside of a tokio runtime.
@@ -75,6 +79,7 @@ impl AgentParts {
             clock: WallClock::system(),
             hooks: Hooks::default(),
             shards: vec![Handle::current()],
+            extend: |_, _| {},
         }
     }
 }
@@ -115,20 +120,20 @@ impl Agent {
     /// If the settings are a proxy's, or the agent cannot start.
     pub fn from_settings(
         settings: Settings,
-        parts: AgentParts,
+        parts: impl Into<AgentParts>,
     ) -> Result<Self, RoleStartError<StartError>> {
         let RoleSpec::Agent(spec) = settings.0.into_role() else {
             return Err(RoleStartError::OtherRole(Role::Proxy));
         };
-        Self::from_spec(*spec, parts, None).map_err(RoleStartError::Start)
+        Self::from_spec(*spec, parts.into(), None).map_err(RoleStartError::Start)
     }
 
-    /// `share` makes it the agent of `mesh share`.
+    /// With `sole_service`, the agent refuses all other targets.
     #[doc(hidden)]
     pub fn from_spec(
         config: AgentSpec,
         parts: AgentParts,
-        share: Option<ShareOptions>,
+        sole_service: Option<Arc<dyn SoleService>>,
     ) -> Result<Self, StartError> {
         let node_metrics = NodeMetrics::new(&parts.registry)?;
         node_metrics.identify(&parts.registry, &config.common.credentials)?;
@@ -139,9 +144,9 @@ impl Agent {
         let pool_parts = PoolParts {
             network: parts.network,
             hooks: parts.hooks,
-            instance: share
+            instance: sole_service
                 .as_ref()
-                .and_then(|share| share.instance)
+                .and_then(|sole| sole.instance())
                 .unwrap_or_else(|| instance::of_this_process(parts.random.bytes())),
             keys: EndpointKeys::random(&mut parts.random.generator()),
             random: parts.random,
@@ -155,7 +160,8 @@ impl Agent {
             metrics,
             shards: parts.shards.clone(),
         };
-        let context = AgentContext::new(pool_parts, config, share);
+        let (context, extension_tasks) =
+            AgentContext::new(pool_parts, config, parts.extend, sole_service);
         let first = parts
             .shards
             .first()
@@ -169,15 +175,10 @@ impl Agent {
         background.spawn_on(health::run(context.serve.health.clone()), &first);
         let address_check = mesh_pool::address_check::run(context.pool.clone(), context.config());
         background.spawn_on(address_check, &first);
-        background.spawn_on(signer::sso::check_client(context.identity.clone()), &first);
-        background.spawn_on(kubernetes::run(context.develop.kubernetes.clone()), &first);
-        background.spawn_on(kubernetes::taps::supervise(context.develop.clone()), &first);
+        for task in extension_tasks {
+            background.spawn_on(task, &first);
+        }
         let listeners = ServiceListeners::start(&context.serve, &first);
-        background.spawn_on(workload::supervise_volumes(context.develop.clone()), &first);
-        background.spawn_on(
-            workload::supervise_intercepts(context.develop.clone()),
-            &first,
-        );
         background.spawn_on(
             context.pool.remembered.clone().persist(context.config()),
             &first,
@@ -200,7 +201,9 @@ impl Agent {
             agent = %context.pool.name, cluster = %context.pool.cluster,
             proxies = context.config().proxies.join(","), "agent started"
         );
-        signer::sso::log_start(&context.identity);
+        for service in &context.serve.services {
+            service.on_started();
+        }
         Ok(Self {
             context,
             drain_deadline: None,
@@ -278,7 +281,8 @@ impl Agent {
         };
         // If another process can take the dials, the proxies send none here.
         let has_substitute = || false;
-        let (gate, mut drain) = (&pool.gate, Drain::agent(deadline));
+        let gate = &pool.gate;
+        let mut drain = Drain::agent(deadline);
         gate.run(&mut drain, since, has_substitute, close_idle)
             .await;
         pool.leaving.send_replace(Some(Leave::at_once(until)));
@@ -303,7 +307,9 @@ impl Agent {
         }
         pool.cut.cancel();
         self.pool_task.shutdown(CLOSE_GRACE * 2).await;
-        self.context.develop.copies.join().await;
+        if let Some(interceptor) = &self.context.serve.interceptor {
+            interceptor.join().await;
+        }
         self.context.serve.resumable.join().await;
         self.background.shutdown(Duration::ZERO).await;
         tracing::info!(target: LOG_TARGET, streams_cut, "left");

@@ -3,9 +3,9 @@
 use std::net::{Ipv4Addr, Ipv6Addr};
 
 use http::uri::Authority;
-use mesh_agent::share::LOCAL_HOST;
 use mesh_io::http::rewrite::UrlParts;
 use mesh_proto::target::Target;
+use mesh_share::LOCAL_HOST;
 
 const REMEDY: &str = "write a port from 1 to 65535 or a URL, as in 3000, localhost:3000, [::1]:3000 or https://localhost:5001";
 

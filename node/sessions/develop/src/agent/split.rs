@@ -2,7 +2,7 @@
 //!
 //! A developer session can *intercept* a service: it then receives the service's connections, or selected HTTP
 //! requests, on the developer's machine. The real service is called the *original*. A session can also *expose* a port
-//! under a new service name, which has no original. `mesh_develop::intercepts` keeps the registry of both.
+//! under a new service name, which has no original. [`crate::intercepts`] keeps the registry of both.
 //!
 //! [`connect`] is called for TCP dials if the config has workloads, and for all clients of `service.listen`:
 //!
@@ -19,10 +19,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::{Request, Response};
-use mesh_develop::intercepts::split::{
-    CONNECT_TIMEOUT, InterceptWatch, Session as _, UnsplitSocket, exchange,
-};
-use mesh_develop::intercepts::{ConnectError, Intercept};
+use mesh_agent::extension::{Interceptor, Relay};
+use mesh_agent::targets::{CONNECT_TIMEOUT, DialledAddress, TargetConnection, TargetConnector};
+use mesh_api::admin_api::InterceptReport;
 use mesh_io::changes::Watcher;
 use mesh_io::http::abandoned::HalfClosedClients;
 use mesh_io::http::transparent::{self, Handler, RelayBody, Upstream};
@@ -34,21 +33,72 @@ use mesh_proto::target::Target;
 use mesh_proto::wire::{Protocol, Refused};
 use tokio::time::Instant;
 
-use super::ServeContext;
-use super::targets::{DialledAddress, TargetConnection, connect_target};
+use crate::DevelopContext;
+use crate::intercepts::split::{InterceptWatch, Session as _, UnsplitSocket, exchange};
+use crate::intercepts::{ConnectError, Intercept};
+
+/// The intercepts and exposed ports of all sessions, as the agent sees them.
+#[derive(Debug)]
+pub(super) struct SessionInterceptor(pub(super) Arc<DevelopContext>);
+
+impl Interceptor for SessionInterceptor {
+    fn is_enabled(&self) -> bool {
+        !self.0.config().sessions.workloads.is_empty()
+    }
+
+    fn exposes(&self, name: &ServiceName) -> bool {
+        self.0.intercepts.exposed(name).is_some()
+    }
+
+    fn exposed_names(&self) -> Vec<ServiceName> {
+        self.0.intercepts.exposed_names()
+    }
+
+    fn changes(&self) -> Watcher {
+        self.0.intercepts.changes()
+    }
+
+    fn reports(&self) -> Vec<InterceptReport> {
+        self.0.intercepts.reports()
+    }
+
+    fn end(&self, id: u64) -> bool {
+        self.0.intercepts.end_by_id(id)
+    }
+
+    fn join(&self) -> BoxFuture<'_, ()> {
+        Box::pin(self.0.copies.join())
+    }
+}
+
+impl Relay for SessionInterceptor {
+    fn connect<'a>(
+        &'a self,
+        connector: &'a Arc<TargetConnector>,
+        target: &'a Target,
+        started: Instant,
+        deadline: Duration,
+        dialled: &'a mut Option<DialledAddress>,
+    ) -> BoxFuture<'a, Result<TargetConnection, Refused>> {
+        Box::pin(connect(
+            &self.0, connector, target, started, deadline, dialled,
+        ))
+    }
+}
 
 /// Connects to `target`, or to the sessions that intercept or expose it. `deadline` counts from `started`.
-pub(super) async fn connect(
-    agent: &Arc<ServeContext>,
+async fn connect(
+    develop: &Arc<DevelopContext>,
+    connector: &Arc<TargetConnector>,
     target: &Target,
     started: Instant,
     deadline: Duration,
     dialled: &mut Option<DialledAddress>,
 ) -> Result<TargetConnection, Refused> {
     // A target that cannot be intercepted is an exposed port or an ordinary target.
-    let Some(service) = SplitService::find(agent, target) else {
+    let Some(service) = SplitService::find(develop, connector, target) else {
         if let Target::Service(name) = target
-            && let Some(exposed) = agent.develop.intercepts.exposed(name)
+            && let Some(exposed) = develop.intercepts.exposed(name)
         {
             return connect_session(&exposed).await?.ok_or_else(|| {
                 let message = format!(
@@ -58,7 +108,8 @@ pub(super) async fn connect(
                 Refused::new(Reason::Unreachable, &message)
             });
         }
-        return connect_target(agent, target, started, deadline, dialled)
+        return connector
+            .connect(target, started, deadline, dialled)
             .await
             .map(Into::into);
     };
@@ -74,11 +125,12 @@ pub(super) async fn connect(
     }
 
     if !service.is_http
-        && let Some(intercept) = agent.develop.intercepts.select_tcp(&service.name)
+        && let Some(intercept) = develop.intercepts.select_tcp(&service.name)
     {
         return match connect_session(&intercept).await? {
             Some(connection) => Ok(connection),
-            None => connect_target(agent, target, started, deadline, dialled)
+            None => connector
+                .connect(target, started, deadline, dialled)
                 .await
                 .map(Into::into),
         };
@@ -88,8 +140,10 @@ pub(super) async fn connect(
     // passes bytes unchanged until then. During an intercept it closes when it is idle, or hands an HTTP/1 connection
     // over to the relay at its next request. Until it does either, the guard counts it as a connection that bypasses
     // intercepts.
-    let original = connect_target(agent, target, started, deadline, dialled).await?;
-    let guard = agent.develop.intercepts.unsplit(&service.name);
+    let original = connector
+        .connect(target, started, deadline, dialled)
+        .await?;
+    let guard = develop.intercepts.unsplit(&service.name);
     let (socket, handover) =
         UnsplitSocket::new(original, Arc::new(service.clone()), service.is_http);
     let relay = async move {
@@ -123,7 +177,8 @@ async fn connect_session(intercept: &Arc<Intercept>) -> Result<Option<TargetConn
 /// begins. As a [`Handler`], it selects the destination of each request of the HTTP relay.
 #[derive(Clone)]
 struct SplitService {
-    agent: Arc<ServeContext>,
+    develop: Arc<DevelopContext>,
+    connector: Arc<TargetConnector>,
     name: ServiceName,
     /// The address of the original.
     address: Target,
@@ -133,8 +188,12 @@ struct SplitService {
 impl SplitService {
     /// Finds the service that `target` names, by its name or its address. If several services have that address, it
     /// prefers an intercepted one.
-    fn find(agent: &Arc<ServeContext>, target: &Target) -> Option<Self> {
-        let config = agent.config();
+    fn find(
+        develop: &Arc<DevelopContext>,
+        connector: &Arc<TargetConnector>,
+        target: &Target,
+    ) -> Option<Self> {
+        let config = develop.config();
         let workloads = &config.sessions.workloads;
         let service = config
             .services
@@ -150,9 +209,10 @@ impl SplitService {
                     .any(|workload| config.sessions.permits_intercept(workload, &service.name))
             })
             // `false` sorts first, so an intercepted service wins.
-            .min_by_key(|service| !agent.develop.intercepts.is_intercepted(&service.name))?;
+            .min_by_key(|service| !develop.intercepts.is_intercepted(&service.name))?;
         Some(Self {
-            agent: agent.clone(),
+            develop: develop.clone(),
+            connector: connector.clone(),
             name: service.name.clone(),
             address: service.address.clone(),
             is_http: service.protocol == Protocol::Http,
@@ -173,7 +233,7 @@ impl SplitService {
 
 impl InterceptWatch for SplitService {
     fn is_intercepted(&self) -> bool {
-        let intercepts = &self.agent.develop.intercepts;
+        let intercepts = &self.develop.intercepts;
         if self.is_http {
             return intercepts.is_intercepted(&self.name);
         }
@@ -182,16 +242,12 @@ impl InterceptWatch for SplitService {
         selected.is_some_and(|intercept| intercepts.is_active(intercept.id))
     }
 
-    /// Completes when the agent begins to shut down.
     fn leaving(&self) -> BoxFuture<'static, ()> {
-        let mut leaving = self.agent.pool.leaving.subscribe();
-        Box::pin(async move {
-            let _ = leaving.wait_for(Option::is_some).await;
-        })
+        self.connector.leaving()
     }
 
     fn changes(&self) -> Watcher {
-        self.agent.develop.intercepts.changes()
+        self.develop.intercepts.changes()
     }
 }
 
@@ -199,14 +255,10 @@ impl Handler for SplitService {
     /// Connects to the original, when the relay needs a new connection to it.
     fn connect(&self) -> BoxFuture<'_, io::Result<Box<dyn Socket>>> {
         Box::pin(async move {
-            let connected = connect_target(
-                &self.agent,
-                &self.address,
-                Instant::now(),
-                CONNECT_TIMEOUT,
-                &mut None,
-            )
-            .await;
+            let connected = self
+                .connector
+                .connect(&self.address, Instant::now(), CONNECT_TIMEOUT, &mut None)
+                .await;
             connected.map_err(|refused| {
                 // Without the refusal's message, because visitors of a site must not learn private addresses.
                 let message = format!(
@@ -221,10 +273,7 @@ impl Handler for SplitService {
     /// Returns where this connection counts while its client has closed its direction and still waits for a response.
     /// Such connections are limited for each service, because a target that hangs never ends them.
     fn half_closed_clients(&self) -> Option<(&HalfClosedClients, ApplicationId)> {
-        Some((
-            &self.agent.develop.half_closed,
-            ApplicationId::of(&self.name),
-        ))
+        Some((&self.develop.half_closed, ApplicationId::of(&self.name)))
     }
 
     /// Sends one request to the session whose intercept matches it, or else to the original.
@@ -234,9 +283,9 @@ impl Handler for SplitService {
         original: &'a Upstream,
     ) -> BoxFuture<'a, io::Result<Response<RelayBody>>> {
         Box::pin(async move {
-            let selected = self.agent.develop.intercepts.select(&self.name, &request);
+            let selected = self.develop.intercepts.select(&self.name, &request);
             // An intercept can ask for only a copy of each request. Such a copy ends when the agent shuts down.
-            let copies = (&self.agent.develop.copies, || self.leaving());
+            let copies = (&self.develop.copies, || self.leaving());
             exchange(request, selected, (original, self), copies).await
         })
     }

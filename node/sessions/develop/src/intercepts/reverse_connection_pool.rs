@@ -23,7 +23,7 @@ pub(super) type AnswerSender = oneshot::Sender<Result<Box<dyn Socket>, ConnectEr
 
 /// Why a session does not get a request. No byte of the request was sent.
 #[derive(Debug, PartialEq, Eq)]
-pub enum ConnectError {
+pub(crate) enum ConnectError {
     /// The session did not answer in time, is skipped, or has ended.
     Unanswered,
     /// The session cannot reach the developer's program, for this reason.
@@ -32,8 +32,8 @@ pub enum ConnectError {
 
 /// An intercept or an exposed port.
 #[derive(Debug)]
-pub struct Intercept {
-    pub id: u64,
+pub(crate) struct Intercept {
+    pub(crate) id: u64,
     pub(crate) rule: InterceptRule,
     /// Those of the certificate that has opened the latest reverse connection.
     pub(super) attributes: Mutex<UserAttributes>,

@@ -12,11 +12,6 @@ mod copy;
 mod exchange;
 mod unsplit;
 
-use std::time::Duration;
-
 pub(crate) use self::copy::Copies;
-pub use self::exchange::{Session, exchange};
-pub use self::unsplit::{InterceptWatch, UnsplitSocket};
-
-/// The time to connect to the original, where no dial has a deadline.
-pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) use self::exchange::{Session, exchange};
+pub(crate) use self::unsplit::{InterceptWatch, UnsplitSocket};

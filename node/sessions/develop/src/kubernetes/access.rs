@@ -29,14 +29,14 @@ use super::server;
 use crate::DevelopContext;
 
 /// Returns whether `target` is the Kubernetes API, and this agent offers it.
-pub fn is_target(agent: &DevelopContext, target: &Target) -> bool {
+pub(crate) fn is_target(agent: &DevelopContext, target: &Target) -> bool {
     cfg!(feature = "kubernetes")
         && kube::is_target(target)
         && !agent.config().sessions.kubernetes.access.is_empty()
 }
 
 /// Serves a stream that a proxy has dialled on behalf of `user`. After `leaving`, it ends as soon as it is idle.
-pub async fn serve(
+pub(crate) async fn serve(
     agent: Arc<DevelopContext>,
     user: Actor,
     stream: TunnelStream,

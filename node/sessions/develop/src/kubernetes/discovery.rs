@@ -10,10 +10,10 @@ use mesh_proto::name::NodeName;
 use tokio::sync::watch::Sender;
 use tokio::time::{Instant, sleep};
 
-use super::KubernetesState;
 use super::client::Client;
 use super::service_objects::{EndpointSlice, NamespaceObjects, Namespaces, Service};
 use super::watch::InNamespace;
+use super::{DiscoveredService, KubernetesState};
 use super::{container_ports, namespaces, services, watch};
 
 const LOG_TARGET: &str = "node::agent::kubernetes::discovery";
@@ -29,7 +29,7 @@ const CALM_AFTER: Duration = Duration::from_secs(10);
 const HEADLESS: &str = "?labelSelector=service.kubernetes.io%2Fheadless&";
 
 /// Follows the namespaces of the current config. Never completes.
-pub async fn run(kubernetes: Arc<KubernetesState>) {
+pub(crate) async fn run(kubernetes: Arc<KubernetesState>) {
     let _tasks = kubernetes.stopped.clone().drop_guard();
     let (all, mut reloads) = (Sender::new(Namespaces::new()), kubernetes.config.changes());
     let mut changes = all.subscribe();
@@ -124,6 +124,9 @@ fn publish(
     let has_changed = services != *kubernetes.services.now();
     if has_changed {
         tracing::info!(target: LOG_TARGET, count = services.len(), "found services in Kubernetes");
+        // The agent's list is first, so that no session learns of a service that it cannot dial yet.
+        let ports = services.iter().map(DiscoveredService::to_port).collect();
+        kubernetes.offered.replace(ports);
         kubernetes.services.replace(services);
     }
     let listed = all

@@ -46,7 +46,7 @@ struct SecretMetadata {
 }
 
 /// Fails, and changes nothing, if the Secret has another configured certificate.
-pub async fn save(
+pub(crate) async fn save(
     kubernetes: &KubernetesState,
     secret: &MountedSecret,
     file: &StateFile,
@@ -69,7 +69,7 @@ pub async fn save(
 }
 
 /// Replaces the deny list in the Secret. First merges the `mounted` file of that key, which another pod may have written.
-pub async fn save_denials(
+pub(crate) async fn save_denials(
     kubernetes: &KubernetesState,
     secret: &MountedSecret,
     mounted: &Path,

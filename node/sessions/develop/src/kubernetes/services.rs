@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
 use aws_lc_rs::digest;
+use mesh_agent::targets::DiscoveredPort;
 use mesh_api::kube::cluster_domain;
 use mesh_api::workload::{SERVICE, WorkloadService, host_names};
 use mesh_config::ServiceConfig;
@@ -29,10 +30,10 @@ const NAME_BYTES_MAX: usize = 63;
 
 /// One port of a Service, or of a pod of a headless one.
 #[derive(Debug, PartialEq, Eq)]
-pub struct DiscoveredService {
-    pub config: ServiceConfig,
+pub(crate) struct DiscoveredService {
+    pub(crate) config: ServiceConfig,
     /// `NAME-PORT` for the only port of a host, and `NAME` for the default among several.
-    pub alias: Option<ServiceName>,
+    pub(crate) alias: Option<ServiceName>,
     /// With the names that it has in its own namespace.
     pub(super) in_sessions: WorkloadService,
     pub(super) namespace: NodeName,
@@ -49,34 +50,19 @@ pub struct DiscoveredService {
 }
 
 impl DiscoveredService {
-    /// Returns the service under `name`, if that is its name or its alias.
-    pub fn named(&self, name: &ServiceName) -> Option<ServiceConfig> {
-        (self.config.name == *name || self.alias.as_ref() == Some(name)).then(|| ServiceConfig {
-            name: name.clone(),
-            ..self.config.clone()
-        })
+    /// Returns whether `name` is its name or its alias.
+    pub(crate) fn is_named(&self, name: &ServiceName) -> bool {
+        self.config.name == *name || self.alias.as_ref() == Some(name)
     }
 
-    /// Returns the service under the name of its host, if it is the default among several TCP ports.
-    pub fn as_default(&self) -> Option<ServiceConfig> {
-        self.in_sessions.same_host_as.as_ref()?;
-        self.named(self.tcp_alias()?)
+    /// Returns what the agent needs to announce and to dial it.
+    pub(super) fn to_port(&self) -> DiscoveredPort {
+        DiscoveredPort {
+            config: self.config.clone(),
+            alias: self.alias.clone(),
+            host: self.in_sessions.same_host_as.clone(),
+        }
     }
-
-    pub fn tcp_alias(&self) -> Option<&ServiceName> {
-        self.in_sessions.alias.as_ref()
-    }
-}
-
-/// Returns the remedy for a dial of `name`, if that is a host whose ports have names of their own.
-pub fn port_choices(all: &[DiscoveredService], name: &ServiceName) -> Option<String> {
-    let ports = all
-        .iter()
-        .filter(|it| it.in_sessions.same_host_as.as_ref() == Some(name));
-    let names = Vec::from_iter(ports.map(|it| it.config.name.as_str())).join(", ");
-    (!names.is_empty()).then(|| {
-        format!("name one of {names}, or set the annotation mesh/default-port of the Service")
-    })
 }
 
 /// Returns the services to offer, and the reason for each port that is left out. The first of `namespaces` is the

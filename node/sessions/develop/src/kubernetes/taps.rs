@@ -66,7 +66,7 @@ impl TapTarget {
         let find = |name: &ServiceName| {
             services
                 .iter()
-                .find(|it| !it.in_sessions.is_udp && it.named(name).is_some())
+                .find(|found| !found.in_sessions.is_udp && found.is_named(name))
         };
         let found = find(name).or_else(|| {
             let earlier = agent.kubernetes.taps.get(name)?.other_name.lock().clone()?;
@@ -153,7 +153,7 @@ impl Taps {
 }
 
 /// Runs a task for each Service that is in use. Never completes.
-pub async fn supervise(agent: Arc<DevelopContext>) {
+pub(crate) async fn supervise(agent: Arc<DevelopContext>) {
     let taps = &agent.kubernetes.taps;
     let mut tasks = BTreeMap::new();
     loop {

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use http::header::UPGRADE;
 use http::{Request, Response};
+use mesh_agent::targets::CONNECT_TIMEOUT;
 use mesh_io::forward;
 use mesh_io::http::abandoned::HalfClosedClients;
 use mesh_io::http::transparent::{self, Handler, RelayBody, Upstream, may_be_http};
@@ -21,7 +22,7 @@ use super::process::Tap;
 use super::redirect;
 use super::routes::Splitting;
 use crate::intercepts::ConnectError;
-use crate::intercepts::split::{self, CONNECT_TIMEOUT, Session as _};
+use crate::intercepts::split::{self, Session as _};
 
 /// The wait for a client's first bytes on a port of unknown protocol. A silent client may expect a greeting.
 const FIRST_BYTES_TIMEOUT: Duration = Duration::from_millis(20);

@@ -32,7 +32,7 @@ const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
 const ENCODED: &AsciiSet = &CONTROLS.add(b'%');
 
 /// Ends the intercepts that have expired or lost their rights, and all when the agent leaves.
-pub async fn supervise_intercepts(agent: Arc<DevelopContext>) {
+pub(crate) async fn supervise_intercepts(agent: Arc<DevelopContext>) {
     let intercepts = &agent.intercepts;
     let mut config = agent.config.changes();
     let (mut changes, mut leaving) = (intercepts.changes(), agent.leaving.subscribe());
@@ -213,12 +213,6 @@ impl Developer {
             })?;
         }
         Ok(rule)
-    }
-}
-
-impl From<QueryRejection> for RequestError {
-    fn from(rejection: QueryRejection) -> Self {
-        bad_request(rejection.body_text())
     }
 }
 

@@ -1,6 +1,7 @@
 //! The rights that an intercept or an exposed port needs.
 
 use http::StatusCode;
+use mesh_agent::targets::port_choices;
 use mesh_api::workload::ReverseQuery;
 use mesh_config::ServiceConfig;
 use mesh_proto::intercept::{InterceptRule, exposed_name};
@@ -9,8 +10,8 @@ use mesh_proto::wire::{Protocol, SERVICES_MAX};
 
 use super::intercept_api::{bad_request, forbidden};
 use super::{Developer, RequestError};
+use crate::kubernetes::has_listed_services;
 use crate::kubernetes::taps::{TapRefusal, TapTarget};
-use crate::kubernetes::{has_listed_services, port_choices};
 use crate::remedy::{Installer, Remedy, in_own_table};
 
 /// The port in `CONNECT` for a service that has none.
@@ -127,8 +128,8 @@ impl Developer {
             .services
             .now()
             .iter()
-            .any(|it| it.named(name).is_some());
-        if let Some(remedy) = port_choices(&kubernetes.services.now(), name)
+            .any(|found| found.is_named(name));
+        if let Some(remedy) = port_choices(&kubernetes.offered.now(), name)
             && !is_found
             && kubernetes.taps.get(name).is_none()
         {
@@ -201,7 +202,7 @@ impl Developer {
         let earlier = exposed.iter().take_while(|other| *other != name).count();
         let discovered = self.agent.kubernetes.services.now();
         let message = if services.iter().any(|service| service.name == *name)
-            || discovered.iter().any(|it| it.named(name).is_some())
+            || discovered.iter().any(|found| found.is_named(name))
         {
             format!("{agent} already has a service \"{name}\": rename it or the workload")
         } else if services.len() + earlier >= SERVICES_MAX {

@@ -11,21 +11,21 @@ use tokio_util::sync::CancellationToken;
 use crate::DevelopContext;
 
 #[derive(Debug, Default)]
-pub struct VolumeMounts {}
+pub(crate) struct VolumeMounts {}
 
-pub fn is_target(_: &DevelopContext, _: &Target) -> bool {
+pub(crate) fn is_target(_: &DevelopContext, _: &Target) -> bool {
     false
 }
 
-pub async fn serve(
+pub(crate) async fn serve(
     _: Arc<DevelopContext>,
     _: Principal,
     _: TunnelStream,
-    _: SemaphorePermit<'_>,
+    _: Option<SemaphorePermit<'_>>,
     _: CancellationToken,
 ) {
 }
 
-pub async fn supervise_volumes(_: Arc<DevelopContext>) {}
+pub(crate) async fn supervise_volumes(_: Arc<DevelopContext>) {}
 
-pub async fn supervise_intercepts(_: Arc<DevelopContext>) {}
+pub(crate) async fn supervise_intercepts(_: Arc<DevelopContext>) {}

@@ -57,7 +57,7 @@ const RETENTION: Duration = Duration::from_secs(120);
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The mounts of an agent's volumes.
-pub struct VolumeMounts {
+pub(crate) struct VolumeMounts {
     /// In the order of their last streams.
     mounts: Mutex<Vec<Mount>>,
     added: Notify,
@@ -140,7 +140,7 @@ impl Mount {
 }
 
 /// Ends the mounts that have expired or lost their rights.
-pub async fn supervise_volumes(agent: Arc<DevelopContext>) {
+pub(crate) async fn supervise_volumes(agent: Arc<DevelopContext>) {
     let volumes = &agent.volumes;
     let mut config = agent.config.changes();
     loop {

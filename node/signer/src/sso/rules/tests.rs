@@ -46,7 +46,8 @@ fn addresses_become_names() {
 
 #[test]
 fn no_two_accounts_get_one_name() {
-    let (mut accounts, mut names) = (vec![String::new()], std::collections::HashSet::new());
+    let mut accounts = vec![String::new()];
+    let mut names = std::collections::HashSet::new();
     for _ in 0..5 {
         let longer = |start: &String| ["a", "A", ".", "-", "é"].map(|end| format!("{start}{end}"));
         accounts = accounts.iter().flat_map(longer).collect();

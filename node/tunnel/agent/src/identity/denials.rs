@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use mesh_config::CredentialFiles;
-use mesh_develop::kubernetes;
 use mesh_link::denied::FILE_NAME;
 
 use super::IdentityContext;
@@ -22,10 +21,11 @@ pub(crate) async fn persist(context: Arc<IdentityContext>) {
 
     if let Some(file) = state_file
         && let Some(secret) = file.secret
+        && let Some(store) = &context.secret_store
     {
         let mounted = file.path.with_file_name(FILE_NAME);
         denials.load_in_time(&mounted).await;
-        let write = || kubernetes::save_denials(&context.kubernetes, &secret, &mounted, denials);
+        let write = || store.save_denials(&secret, &mounted, denials);
         denials.save_with(&mounted, write).await;
     } else if let Some(directory) = settings.state_dir.or(default_dir) {
         let path = directory.join(FILE_NAME);

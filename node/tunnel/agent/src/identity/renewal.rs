@@ -7,7 +7,6 @@ use std::time::Duration;
 use certs::{Credentials, Renewed};
 use mesh_api::expiry::Lifetime;
 use mesh_config::{CredentialFiles, RenewalSettings, ReplacedCertificates};
-use mesh_develop::kubernetes;
 use mesh_io::changes::Watcher;
 use mesh_link::renewal::{self, AttemptError, RenewalHistory, Renewer, RenewingNode};
 use mesh_pool::dialer::Dialer;
@@ -53,11 +52,9 @@ impl RenewingNode for RenewingAgent {
         let agent = &self.0;
         // Proxies do not accept an expired agent as such.
         if agent.pool.clock.unix_time() > current.not_after() {
-            let (network, random, clock) = (
-                agent.pool.network.clone(),
-                agent.pool.random.clone(),
-                agent.pool.clock.clone(),
-            );
+            let network = agent.pool.network.clone();
+            let random = agent.pool.random.clone();
+            let clock = agent.pool.clock.clone();
             let client = SignerClient::start(&agent.config(), network, random, clock)?;
             let result = client.request(signer, false, None).await;
             client.shutdown().await;
@@ -89,14 +86,9 @@ impl RenewingNode for RenewingAgent {
     ) -> io::Result<bool> {
         if let CredentialFiles::State(file) = files
             && let Some(secret) = &file.secret
+            && let Some(store) = &self.0.secret_store
         {
-            Box::pin(kubernetes::save_in_secret(
-                &self.0.kubernetes,
-                secret,
-                file,
-                renewed,
-            ))
-            .await?;
+            store.save_certificate(secret, file, renewed).await?;
             return Ok(true);
         }
         renewal::save(files, renewed, replaced).await

@@ -1,5 +1,4 @@
-//! The access log of an agent, which is written to the `tracing` target `access`. A *dial* is a request of a proxy for
-//! a stream to a target.
+//! The access log of an agent, which is written to the `tracing` target `access`.
 //!
 //! | `kind` | written | by |
 //! |---|---|---|
@@ -18,7 +17,7 @@ use mesh_proto::target::IpProtocol;
 use mesh_proto::wire::{Dial, Refused};
 use tokio::time::Instant;
 
-use super::targets::DialledAddress;
+use crate::targets::DialledAddress;
 
 /// The line of the access log for one dial.
 ///

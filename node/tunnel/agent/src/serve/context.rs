@@ -9,23 +9,21 @@ use std::sync::Arc;
 
 use mesh_api::expiry::Lifetime;
 use mesh_config::AgentSpec;
-use mesh_develop::DevelopContext;
-use mesh_develop::kubernetes::DiscoveredService;
+use mesh_io::changes::Changes;
 use mesh_io::tasks::Tasks;
-use mesh_link::targets::AttemptLimits;
 use mesh_pool::{IncomingStream, OwnerChanges, PoolContext, PoolOwner};
 use mesh_proto::name::ServiceName;
-use mesh_proto::wire::{Members, Protocol, SERVICES_MAX, Service};
+use mesh_proto::target::Target;
+use mesh_proto::wire::{self, Dial, Members, Protocol, Refused, SERVICES_MAX};
 
 use super::embedded::EmbeddedServices;
 use super::health::HealthChecks;
 use super::resume::ResumableStreams;
-use super::share::{ShareOptions, ShareState};
+use crate::extension::{Accepted, Extensions, Interceptor, Relay, Service, SoleService};
 use crate::identity::IdentityContext;
-use crate::identity::signer::sso;
+use crate::targets::{DiscoveredPort, TargetConnector};
 
-/// Everything that is needed to serve a *dial*, a proxy's request for a stream to a target. An agent has one context,
-/// which the tasks of all its streams share.
+/// Everything that is needed to serve a dial. An agent has one context, which the tasks of all its streams share.
 ///
 /// It lasts as long as the agent, and is not replaced by a reload: [`Self::config`] returns the current settings.
 #[derive(Debug)]
@@ -33,16 +31,14 @@ pub(crate) struct ServeContext {
     pub(crate) health: Arc<HealthChecks>,
     /// The open streams that can continue through another proxy connection.
     pub(crate) resumable: ResumableStreams,
+    pub(crate) targets: Arc<TargetConnector>,
+    /// All services in this process, in their order of precedence. The next two fields are the last of them.
+    pub(crate) services: Vec<Arc<dyn Service>>,
     /// The listeners of an application that embeds the agent.
-    pub(super) embedded: EmbeddedServices,
-    /// The state of `mesh share`, a command that runs an agent to publish one local port. Other agents do not use it.
-    pub(super) share: ShareState,
-    /// Limits the unanswered TCP connection attempts to each target.
-    pub(super) attempts: AttemptLimits,
-    /// The agent's certificate, and its signer if this agent signs certificates.
-    pub(super) identity: Arc<IdentityContext>,
-    /// Developer sessions, their intercepts, and the services that were discovered in Kubernetes.
-    pub(super) develop: Arc<DevelopContext>,
+    pub(super) embedded: Arc<EmbeddedServices>,
+    pub(super) sole_service: Option<Arc<dyn SoleService>>,
+    pub(crate) interceptor: Option<Box<dyn Interceptor>>,
+    identity: Arc<IdentityContext>,
     /// The proxy connections, and the agent's name, config and metrics.
     pub(super) pool: Arc<PoolContext>,
 }
@@ -50,24 +46,71 @@ pub(crate) struct ServeContext {
 impl ServeContext {
     pub(crate) fn new(
         pool: Arc<PoolContext>,
-        develop: Arc<DevelopContext>,
         identity: Arc<IdentityContext>,
-        share: Option<ShareOptions>,
+        extensions: Extensions,
+        sole_service: Option<Arc<dyn SoleService>>,
     ) -> Arc<Self> {
+        let embedded = Arc::new(EmbeddedServices::default());
+        let mut services = extensions.services;
+        services.push(embedded.clone());
+        if let Some(sole) = &sole_service {
+            services.push(sole.clone());
+        }
+
+        let allow_list = extensions.allow_list;
+        let health = HealthChecks::new(&pool, extensions.service_errors, allow_list);
+        let targets = TargetConnector::new(pool.clone(), extensions.discovered, allow_list);
         Arc::new(Self {
-            health: Arc::new(HealthChecks::new(&pool, identity.service_errors.clone())),
+            health: Arc::new(health),
             resumable: ResumableStreams::new(pool.cut.clone(), pool.random.bytes()),
-            share: ShareState::new(share),
-            embedded: EmbeddedServices::default(),
-            attempts: AttemptLimits::default(),
+            targets: Arc::new(targets),
+            services,
+            embedded,
+            sole_service,
+            interceptor: extensions.interceptor,
             identity,
-            develop,
             pool,
         })
     }
 
     pub(super) fn config(&self) -> Arc<AgentSpec> {
         self.pool.config()
+    }
+
+    /// Returns whether `target` names a service that checks the deny list itself.
+    pub(super) fn service_checks_deny_list(&self, target: &Target) -> bool {
+        let mut services = self.services.iter();
+        services.any(|service| service.checks_deny_list() && service.offers(target))
+    }
+
+    /// Passes an authorized TCP dial to the first service that offers its target. Returns `None` if there is none.
+    pub(super) fn accept_by_service(&self, dial: &Dial) -> Result<Option<Accepted<'_>>, Refused> {
+        for service in &self.services {
+            if service.offers(&dial.target)
+                && let Some(accepted) = service.accept(dial)?
+            {
+                return Ok(Some(accepted));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns the interceptor, if `dial` must pass through it.
+    ///
+    /// A probe bypasses it and tests the real service, unless the target is an exposed port, which has none.
+    pub(super) fn interceptor_of(&self, dial: &Dial) -> Option<&dyn Relay> {
+        let interceptor = self.interceptor.as_deref()?;
+        let applies =
+            interceptor.is_enabled() && (!dial.is_probe() || self.is_exposed(&dial.target));
+        applies.then_some(interceptor)
+    }
+
+    /// Returns whether `target` is an exposed port: see [`Interceptor`].
+    pub(super) fn is_exposed(&self, target: &Target) -> bool {
+        match (target, &self.interceptor) {
+            (Target::Service(name), Some(interceptor)) => interceptor.exposes(name),
+            _ => false,
+        }
     }
 }
 
@@ -83,20 +126,18 @@ impl PoolOwner for ServeContext {
     /// collide or there are too many, the earlier of these kinds win:
     ///
     /// 1. the listeners of an application that embeds the agent;
-    /// 2. the services in the config, and those discovered in Kubernetes;
-    /// 3. the ports that developers expose as services during a session, and the service for single sign-on;
-    /// 4. the bare name of a Kubernetes Service with several ports, such as `db`, which leads to its default port.
-    fn announced_services(&self) -> Vec<Service> {
-        let services = self.develop.services();
-        let mut exposed = self.develop.intercepts.exposed_names();
-        // The service for single sign-on is announced like an exposed port: with the same rank, and as HTTP.
-        exposed.extend(sso::offered_name(&self.identity).filter(|name| !exposed.contains(name)));
-        // A reload can add a service with the name of an exposed port. The port is then about to be withdrawn, so only
-        // the service is announced.
-        exposed.retain(|name| services.iter().all(|service| service.name != *name));
+    /// 2. the services in the config, and the discovered ones;
+    /// 3. exposed ports, and then the services of extensions that have a [`Service::announced_name`];
+    /// 4. the bare name of a discovered host with several ports, such as `db`, which leads to its default port.
+    fn announced_services(&self) -> Vec<wire::Service> {
+        let services = self.targets.services();
+        let interceptor = self.interceptor.iter();
+        let exposed = interceptor.flat_map(|interceptor| interceptor.exposed_names());
+        let extensions = self.services.iter();
+        let extensions = extensions.filter_map(|service| service.announced_name());
 
-        let discovered = self.develop.kubernetes.services.now();
-        let defaults = discovered.iter().filter_map(DiscoveredService::as_default);
+        let discovered = self.targets.discovered.now();
+        let defaults = discovered.iter().filter_map(DiscoveredPort::as_default);
         // An alias is a second name of a discovered port, such as `db-5432` for the only port of `db`. It is announced
         // as a part of its service.
         let aliases: BTreeMap<_, _> = discovered
@@ -113,13 +154,13 @@ impl PoolOwner for ServeContext {
                     .iter()
                     .map(|service| (service.name.clone(), service.protocol)),
             )
-            .chain(exposed.into_iter().map(|name| (name, Protocol::Http)))
+            .chain(exposed.chain(extensions).map(|name| (name, Protocol::Http)))
             .chain(defaults.map(|service| (service.name, service.protocol)))
             .filter(|(name, _)| seen.insert(name.clone()))
             .take(SERVICES_MAX)
             .map(|(name, protocol)| {
                 let alias = aliases.get(&name).copied();
-                Service {
+                wire::Service {
                     name,
                     protocol,
                     ext: Vec::new(),
@@ -140,31 +181,37 @@ impl PoolOwner for ServeContext {
     }
 
     fn changes(&self) -> Option<OwnerChanges> {
+        let intercepts = match &self.interceptor {
+            Some(interceptor) => interceptor.changes(),
+            None => Changes::default().watch(),
+        };
         Some(OwnerChanges {
-            intercepts: self.develop.intercepts.changes(),
+            intercepts,
             outdated_files: self.identity.outdated_files.changes(),
-            services: self.develop.kubernetes.services.changes(),
+            services: self.targets.discovered.changes(),
             listeners: self.embedded.changes.watch(),
             health: self.health.failing.changes(),
         })
     }
 
     fn is_share(&self) -> bool {
-        self.share.is_enabled()
+        self.sole_service.is_some()
     }
 
-    /// A proxy sends the public URLs of `mesh share` along with the list of its cluster's members.
     fn on_members(&self, members: &Members) {
-        self.share.members(members);
+        if let Some(sole) = &self.sole_service {
+            sole.on_members(members);
+        }
     }
 
-    /// A proxy has refused the agent, because another process has its name. Only `mesh share` reacts to that here.
     fn on_name_in_use(&self) {
-        self.share.name_in_use();
+        if let Some(sole) = &self.sole_service {
+            sole.on_name_in_use();
+        }
     }
 
-    /// Only the agent of `mesh share` gives up, when a proxy reports that its name is in use.
     fn has_given_up(&self) -> bool {
-        self.share.is_refused()
+        let sole = self.sole_service.as_ref();
+        sole.is_some_and(|sole| sole.has_given_up())
     }
 }

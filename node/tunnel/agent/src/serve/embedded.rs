@@ -1,8 +1,8 @@
 //! Services that an application serves in its own process, through an agent that it embeds.
 //!
 //! Such a service needs no port. The application gets a [`Listener`] from [`Agent::listen`](crate::Agent::listen), and
-//! the agent announces its name to the proxies. For each dial to that name, `serve.rs` calls
-//! [`EmbeddedServices::connect`], which creates an in-memory pipe. The agent forwards the dial's bytes to one end, and
+//! the agent announces its name to the proxies. For each dial to that name, the [`Service`]
+//! [`EmbeddedServices`] creates an in-memory pipe. The agent forwards the dial's bytes to one end, and
 //! the application accepts the other end as a [`ServiceStream`].
 
 use std::collections::BTreeMap;
@@ -24,21 +24,20 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-use super::targets::is_exposed;
-use super::{ServeContext, is_own_service};
-use crate::identity::signer::sso;
+use super::ServeContext;
+use crate::extension::{Accepted, Service};
 
 /// The connections that may wait for [`Listener::accept`].
 const BACKLOG: usize = 1024;
 
-type Accepted = (ServiceStream, Caller);
+type QueuedConnection = (ServiceStream, Caller);
 
 /// Accepts the connections to one service of the application. It can be passed to `axum::serve`.
 ///
 /// [`Agent::listen`](crate::Agent::listen) creates it. Dropping it withdraws the service.
 #[derive(Debug)]
 pub struct Listener {
-    queue: mpsc::Receiver<Accepted>,
+    queue: mpsc::Receiver<QueuedConnection>,
     /// Notified on drop, so that the agent announces its services again.
     changes: Changes,
     agent_ended: CancellationToken,
@@ -81,10 +80,10 @@ impl Listener {
     /// Registers the service `name`, unless the agent has a service of any kind with that name, or too many services.
     pub(crate) fn open(context: &ServeContext, name: ServiceName) -> Result<Self, ListenError> {
         let target = Target::Service(name.clone());
-        let others = context.develop.services();
-        let is_taken = is_own_service(context, &target)
-            || is_exposed(context, &target)
-            || sso::find(&context.identity, &target).is_some()
+        let others = context.targets.services();
+        let mut in_process = context.services.iter();
+        let is_taken = in_process.any(|service| service.offers(&target))
+            || context.is_exposed(&target)
             || others.iter().any(|other| other.name == name);
 
         let mut queues = context.embedded.queues.lock();
@@ -165,7 +164,7 @@ impl AsyncWrite for ServiceStream {
 /// opens.
 #[derive(Debug, Default)]
 pub(super) struct EmbeddedServices {
-    queues: Mutex<BTreeMap<ServiceName, mpsc::Sender<Accepted>>>,
+    queues: Mutex<BTreeMap<ServiceName, mpsc::Sender<QueuedConnection>>>,
     /// Notified when a listener opens or is dropped.
     pub(super) changes: Changes,
 }
@@ -177,11 +176,20 @@ impl EmbeddedServices {
         let open = queues.iter().filter(|(_, queue)| !queue.is_closed());
         open.map(|(name, _)| name.clone()).collect()
     }
+}
 
-    /// Queues a connection at the listener that `dial` names, and returns the agent's end of it.
-    ///
-    /// Returns `None` if the target has no listener, and a refusal if the listener's queue is full.
-    pub(super) fn connect(&self, dial: &Dial) -> Result<Option<Box<dyn Socket>>, Refused> {
+impl Service for EmbeddedServices {
+    fn offers(&self, target: &Target) -> bool {
+        let Target::Service(name) = target else {
+            return false;
+        };
+        let queues = self.queues.lock();
+        queues.get(name).is_some_and(|queue| !queue.is_closed())
+    }
+
+    /// Queues a connection at the listener that `dial` names, and returns the agent's end of it. Refuses the dial if
+    /// the listener's queue is full.
+    fn accept(&self, dial: &Dial) -> Result<Option<Accepted<'_>>, Refused> {
         let Target::Service(name) = &dial.target else {
             return Ok(None);
         };
@@ -205,6 +213,6 @@ impl EmbeddedServices {
             );
             return Err(Refused::new(Reason::Overloaded, &why));
         }
-        Ok(Some(near))
+        Ok(Some(Accepted::Pipe(near)))
     }
 }

@@ -19,7 +19,6 @@ use http::{Request, header};
 use http_body_util::Full;
 use mesh_api::admin_api::Problem;
 use mesh_config::{AgentSpec, HealthCheck, ServiceConfig};
-use mesh_develop::remedy::{Installer, Remedy};
 use mesh_io::http::fetch;
 use mesh_io::live::Live;
 use mesh_io::net::Network;
@@ -29,15 +28,15 @@ use mesh_link::targets::{AttemptLimits, Targets};
 use mesh_pool::PoolContext;
 use mesh_pool::metrics::AgentMetrics;
 use mesh_proto::name::ServiceName;
-use mesh_proto::target::Target;
 use mesh_proto::wire::Protocol;
 use parking_lot::Mutex;
-use rustls_pki_types::ServerName;
 use tokio::time::Instant;
 use tokio_rustls::TlsConnector;
 use tokio_util::sync::CancellationToken;
 
 use self::schedule::Schedule;
+use crate::extension::ServiceErrors;
+use crate::targets::{AllowListWording, server_name};
 
 const LOG_TARGET: &str = "node::agent::health";
 
@@ -65,9 +64,9 @@ pub(crate) struct HealthChecks {
     pub(super) failing: Live<Vec<ServiceName>>,
     /// Cancelled once `failing` has a result for each service that the agent had at its start.
     has_results: CancellationToken,
-    /// The errors of the built-in services, with which an agent signs certificates. They check themselves, and [`run`]
-    /// copies their errors to `errors`.
-    built_in: Arc<Live<BTreeMap<ServiceName, String>>>,
+    /// The errors of the services in this process. They check themselves, and [`run`] copies their errors to `errors`.
+    built_in: Arc<ServiceErrors>,
+    allow_list: AllowListWording,
     config: Arc<Live<AgentSpec>>,
     network: Arc<dyn Network>,
     /// Limits the connection attempts of the checks. The agent's dials have separate limits, so that a check never
@@ -79,13 +78,15 @@ pub(crate) struct HealthChecks {
 impl HealthChecks {
     pub(super) fn new(
         pool: &PoolContext,
-        built_in: Arc<Live<BTreeMap<ServiceName, String>>>,
+        built_in: Arc<ServiceErrors>,
+        allow_list: AllowListWording,
     ) -> Self {
         Self {
             errors: Mutex::default(),
             failing: Live::new(Vec::new()),
             has_results: CancellationToken::new(),
             built_in,
+            allow_list,
             config: pool.config.clone(),
             network: pool.network.clone(),
             attempts: AttemptLimits::default(),
@@ -228,8 +229,8 @@ async fn check(
         workloads: &config.sessions.workloads,
         role: "the agent",
         name: &config.common.name,
-        list: Remedy::AllowOfPeer.name(),
-        is_own_config: Installer::of_agent() == Installer::None,
+        list: health.allow_list.name,
+        is_own_config: health.allow_list.is_own_config,
         reveals_dns: true,
     };
     let connecting = async {
@@ -282,13 +283,4 @@ async fn check(
         service.address
     );
     Ok(())
-}
-
-/// Returns the TLS server name for the value of a `Host` field. `share/tls.rs` uses it too.
-pub(super) fn server_name(host: &str) -> anyhow::Result<ServerName<'static>> {
-    match Target::default_port(host, 443)? {
-        Target::Address(address) => Ok(address.ip().into()),
-        Target::Host { host, .. } => Ok(host.to_string().try_into()?),
-        Target::Unix(_) | Target::Service(_) => Err(anyhow!("{host} is not a host")),
-    }
 }

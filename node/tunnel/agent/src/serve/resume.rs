@@ -4,9 +4,8 @@
 //! the two ends; [`mesh_io::forward::resumable`] explains how bytes continue on a new one. The agent keeps its
 //! connection to the target meanwhile. `serve.rs` calls this module at two points:
 //!
-//! - A *dial*, the request for a new stream to a target, contains an *offer* to make that stream resumable.
-//!   [`accept_offer`] decides on it, and [`begin`] answers with a *ticket*, which has the random id of the stream and
-//!   the id of this process.
+//! - A dial contains an *offer* to make its stream resumable. [`accept_offer`] decides on it, and [`begin`] answers
+//!   with a *ticket*, which has the random id of the stream and the id of this process.
 //! - Later, the origin presents that ticket in a *request to resume*, which arrives on a new path. [`serve`] checks the
 //!   request, and passes the path to the stream. The origin numbers these requests, and the number is the *attempt*.
 //!
@@ -35,8 +34,9 @@ use tokio::time::Instant;
 
 pub(super) use self::table::ResumableStreams;
 use self::table::{NewPath, StreamEntry};
-use super::targets::{DialledAddress, Reached, TargetConnection, check_connected, timed_out};
+use super::revocation::{Reached, check_connected};
 use super::{DEADLINE_MAX, ServeContext, ServedDial, access, authorize};
+use crate::targets::{DialledAddress, TargetConnection, timed_out};
 
 const LOG_TARGET: &str = "node::agent::session";
 

@@ -5,7 +5,7 @@
 //! one fails. The task then drops the stream.
 //!
 //! A TCP stream outlasts its right by [`REPAIR_TIME`], unless its principal is denied or `agent.end_revoked` is set.
-//! Flows end at once. The services that the agent implements itself, such as the signer, have their own checks.
+//! Flows end at once. A service that takes over its streams, such as the signer, has its own checks.
 
 use std::fmt::Display;
 use std::net::SocketAddr;
@@ -16,15 +16,24 @@ use mesh_link::flow::FlowAddresses;
 use mesh_link::{denied, revocation};
 use mesh_proto::name::ServiceName;
 use mesh_proto::target::{IpProtocol, Target};
-use mesh_proto::wire::{Dial, TraceContext};
+use mesh_proto::wire::{Dial, Refused, TraceContext};
 use tokio::time::timeout;
 
 use super::ServeContext;
-use super::targets::{DialSettings, Reached, is_exposed, refuse_alias};
+use crate::targets::DialSettings;
 
 /// How long a stream continues without its right. An operator may have made a mistake in the config, over an ssh session
 /// that is the only way to this host.
 const REPAIR_TIME: Duration = Duration::from_secs(60);
+
+/// What an open connection has reached. It is kept so that the connection can be checked again later.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Reached {
+    /// A target, with its network address if it has one.
+    Target(Option<SocketAddr>),
+    /// A service in this process, which needs no rule in `agent.allow`.
+    Pipe,
+}
 
 /// Why a stream is no longer allowed.
 enum Loss {
@@ -42,12 +51,13 @@ pub(super) fn stream_revoked(
 ) -> impl Future<Output = ()> {
     revoked(context, &dial.principal, &dial.trace, move || {
         denied::check_principal(&context.config(), &dial.principal).map_err(Loss::Denied)?;
-        refuse_alias(context, dial, IpProtocol::Tcp)
+        context
+            .targets
+            .refuse_alias(dial, IpProtocol::Tcp)
             .map_err(|refused| Loss::Removed(refused.message))?;
         match peer {
             Reached::Target(peer) => check_target(context, &dial.target, *peer),
-            // A listener of the embedding application needs no rule in `agent.allow`.
-            Reached::Embedded => Ok(()),
+            Reached::Pipe => Ok(()),
         }
     })
 }
@@ -111,7 +121,7 @@ async fn wait_for_repair(
         Err(Loss::Removed(_)) if !context.config().end_revoked => Ok(()),
         result => Err(result),
     });
-    // A service that is discovered in Kubernetes can return without a reload.
+    // A discovered service can return without a reload.
     timeout(REPAIR_TIME, decided)
         .await
         .unwrap_or_else(|_| check())
@@ -119,35 +129,54 @@ async fn wait_for_repair(
 
 /// Completes when the agent would refuse the flow of `dial`, or would connect it to other addresses than `addresses`.
 ///
-/// Besides reloads, it follows the services that are discovered in Kubernetes. The client's next packet dials again.
+/// Besides reloads, it follows the discovered services. The client's next packet dials again.
 pub(super) async fn flow_revoked(context: &ServeContext, dial: &Dial, addresses: FlowAddresses) {
     let check = || {
         denied::check_principal(&context.config(), &dial.principal)?;
-        let settings = DialSettings::now(context, IpProtocol::Udp, &dial.target);
+        let settings = DialSettings::now(&context.targets, IpProtocol::Udp, &dial.target);
         settings
-            .targets(context)
+            .targets(&context.targets)
             .check_flow(&dial.target, &addresses)
     };
 
     let why = tokio::select! {
         biased;
         why = context.pool.config.first_error(check) => why,
-        why = context.develop.kubernetes.services.first_error(check) => why,
+        why = context.targets.discovered.first_error(check) => why,
     };
     revocation::log(&dial.principal, dial.trace, &why);
 }
 
-/// Checks an open TCP connection against the current `agent.allow`. A port that a developer session exposes needs no
-/// rule there.
+/// Checks, for a request to resume, that an open connection to `target`, which has reached `peer`, would still be
+/// allowed. A service in this process and an exposed port always are, because they need no rule in `agent.allow`.
+pub(super) async fn check_connected(
+    context: &ServeContext,
+    target: &Target,
+    peer: Reached,
+) -> Result<(), Refused> {
+    let Reached::Target(peer) = peer else {
+        return Ok(());
+    };
+    if context.is_exposed(target) {
+        return Ok(());
+    }
+    let settings = DialSettings::now(&context.targets, IpProtocol::Tcp, target);
+    Ok(settings
+        .targets(&context.targets)
+        .check(target, peer)
+        .await?)
+}
+
+/// Checks an open TCP connection against the current `agent.allow`. An exposed port needs no rule there.
 fn check_target(
     context: &ServeContext,
     target: &Target,
     peer: Option<SocketAddr>,
 ) -> Result<(), Loss> {
-    if is_exposed(context, target) {
+    if context.is_exposed(target) {
         return Ok(());
     }
-    let settings = DialSettings::now(context, IpProtocol::Tcp, target);
-    let checked = settings.targets(context).check_open(target, peer);
+    let settings = DialSettings::now(&context.targets, IpProtocol::Tcp, target);
+    let checked = settings.targets(&context.targets).check_open(target, peer);
     checked.map_err(Loss::Removed)
 }

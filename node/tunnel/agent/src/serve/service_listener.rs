@@ -3,7 +3,7 @@
 //! A *developer session* can intercept a service, and then receives its connections or requests on the developer's
 //! machine. That works only for traffic that passes through the agent, and local clients normally connect to a service
 //! directly. With `service.listen`, they connect to a TCP port of the agent instead. The agent passes each connection
-//! to [`split::connect`], which chooses between the real service and a session. No proxy is involved.
+//! to its interceptor, which chooses between the real service and a session. No proxy is involved.
 //!
 //! The agent starts [`ServiceListeners`] once, and drains it when it shuts down.
 
@@ -15,19 +15,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{OptionFuture, join, select_all};
-use mesh_develop::intercepts::split::CONNECT_TIMEOUT;
 use mesh_io::forward;
 use mesh_io::net::{Listener, Socket};
 use mesh_io::tasks::{Tasks, sleep_until};
 use mesh_io::throttle::Throttle;
 use mesh_proto::name::ServiceName;
 use mesh_proto::target::Target;
+use mesh_proto::wire::Refused;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::task::TaskTracker;
 
+use super::ServeContext;
 use super::revocation::local_client_revoked;
-use super::{ServeContext, split};
+use crate::targets::{CONNECT_TIMEOUT, TargetConnection};
 
 /// These listeners exist for developer sessions, so they log under `workload`, the API of those sessions.
 const LOG_TARGET: &str = "node::agent::workload::service_listener";
@@ -188,15 +189,7 @@ async fn serve(agent: Arc<ServeContext>, service: ServiceName, client: Box<dyn S
 
     let name = service.clone();
     let service = Target::Service(service);
-    let target = match Box::pin(split::connect(
-        &agent,
-        &service,
-        Instant::now(),
-        CONNECT_TIMEOUT,
-        &mut None,
-    ))
-    .await
-    {
+    let target = match connect(&agent, &service).await {
         Ok(target) => target,
         Err(refused) => {
             tracing::debug!(target: LOG_TARGET, %service, error = %refused.message, "cannot connect a client of service.listen");
@@ -215,5 +208,22 @@ async fn serve(agent: Arc<ServeContext>, service: ServiceName, client: Box<dyn S
     };
     if let Err(error) = forwarded {
         tracing::debug!(target: LOG_TARGET, %service, %error, "a connection to service.listen failed");
+    }
+}
+
+/// Connects to `service` through the interceptor, or directly if the agent has none.
+async fn connect(agent: &ServeContext, service: &Target) -> Result<TargetConnection, Refused> {
+    let targets = &agent.targets;
+    let now = Instant::now();
+    let dialled = &mut None;
+    match &agent.interceptor {
+        Some(interceptor) => {
+            let relayed = interceptor.connect(targets, service, now, CONNECT_TIMEOUT, dialled);
+            relayed.await
+        }
+        None => {
+            let direct = Box::pin(targets.connect(service, now, CONNECT_TIMEOUT, dialled));
+            direct.await.map(Into::into)
+        }
     }
 }

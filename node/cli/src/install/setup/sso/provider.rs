@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use mesh_agent::CheckedProvider;
 use mesh_api::sso::RENAMES_PEOPLE;
 use mesh_config::{Resolved, SsoKeys};
 use mesh_io::clock::WallClock;
 use mesh_io::net::SystemNetwork;
 use mesh_link::web_client::{WebClient, provider_tls_config};
+use mesh_signer::CheckedProvider;
 
 use super::SsoArgs;
 use crate::install::setup::plan::Plan;
@@ -63,7 +63,7 @@ fn discover(loaded: &Resolved) -> Result<CheckedProvider, CliError> {
         http_proxy: spec.transport.http_proxy.clone(),
     };
     block_on(async {
-        let checked = mesh_agent::check_sso_provider(client, &spec.keys.sso).await;
+        let checked = mesh_signer::check_sso_provider(client, &spec.keys.sso).await;
         checked.map_err(|why| {
             failed(format!(
                 "{why}\nnothing was changed; correct the cause and repeat this command"

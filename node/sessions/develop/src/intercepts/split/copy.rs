@@ -32,7 +32,7 @@ const COPY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The copies of an agent or a tap. They may outlast the connections of their requests.
 #[derive(Debug)]
-pub struct Copies {
+pub(crate) struct Copies {
     tasks: TrackedExecutor,
     memory: Arc<Semaphore>,
 }
@@ -47,7 +47,7 @@ impl Copies {
     }
 
     /// Waits until all copies have ended.
-    pub async fn join(&self) {
+    pub(crate) async fn join(&self) {
         self.tasks.join().await;
     }
 

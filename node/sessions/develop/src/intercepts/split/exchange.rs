@@ -14,7 +14,7 @@ use super::Copies;
 use crate::intercepts::ConnectError;
 
 /// The way to the session of an intercept.
-pub trait Session: Send + Sync + 'static {
+pub(crate) trait Session: Send + Sync + 'static {
     fn user(&self) -> &NodeName;
 
     fn is_copy(&self) -> bool;
@@ -24,7 +24,7 @@ pub trait Session: Send + Sync + 'static {
 }
 
 /// `selected` is the intercept that matches the request. A copy ends with the future of `leaving`.
-pub async fn exchange<F: Future<Output = ()> + Send + 'static>(
+pub(crate) async fn exchange<F: Future<Output = ()> + Send + 'static>(
     mut request: Request<RelayBody>,
     selected: Option<impl Session>,
     (original, handler): (&Upstream, &dyn Handler),

@@ -24,7 +24,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 const LEAVING_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Whether one service is intercepted.
-pub trait InterceptWatch: Send + Sync {
+pub(crate) trait InterceptWatch: Send + Sync {
     fn is_intercepted(&self) -> bool;
 
     fn changes(&self) -> Watcher;
@@ -37,7 +37,7 @@ pub trait InterceptWatch: Send + Sync {
 type Handover = (Box<dyn Socket>, Box<dyn Socket>);
 
 /// One task must both read and write it.
-pub struct UnsplitSocket {
+pub(crate) struct UnsplitSocket {
     socket: Box<dyn Socket>,
     service: Arc<dyn InterceptWatch>,
     activity: Activity,
@@ -49,7 +49,7 @@ pub struct UnsplitSocket {
 
 impl UnsplitSocket {
     /// The receiver fails if the connection ends without a handover.
-    pub fn new(
+    pub(crate) fn new(
         original: Box<dyn Socket>,
         service: Arc<dyn InterceptWatch>,
         is_http: bool,

@@ -210,7 +210,7 @@ fn a_name_leads_to_one_port_or_to_none() {
         web["metadata"]["annotations"] = json!({"mesh/default-port": annotation});
         let (services, _) = selected(&[("shop", answers)], &format!("10.96.0.9:{allowed}"), "");
         let name = name.parse().unwrap();
-        let named = services.iter().filter(|it| it.named(&name).is_some());
+        let named = services.iter().filter(|found| found.is_named(&name));
         let found = String::from_iter(named.map(|it| it.in_sessions.port.to_string()));
         assert_eq!(found, expected, "{name} of {ports}");
     }

@@ -40,7 +40,7 @@ use super::{LOG_TARGET, NewStream};
 use crate::serve::ServeContext;
 use crate::serve::access::AccessEntry;
 use crate::serve::revocation::stream_revoked;
-use crate::serve::targets::DialledAddress;
+use crate::targets::DialledAddress;
 
 /// How long a request to move may stay unread while the proxy drains.
 ///

@@ -31,7 +31,7 @@ use tokio_util::sync::CancellationToken;
 use super::LOG_TARGET;
 use super::chosen_ids::ChosenIds;
 use crate::serve::ServedDial;
-use crate::serve::targets::Reached;
+use crate::serve::revocation::Reached;
 
 /// The least time between two warnings about the limit of detached streams.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
