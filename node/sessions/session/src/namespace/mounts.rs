@@ -1,7 +1,7 @@
 //! The mounts of a session. They exist only in its mount namespace.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
+use std::fs::{self, File, Metadata};
 use std::io::{self, Read as _, Seek as _};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, symlink};
 use std::path::{Path, PathBuf};
@@ -23,14 +23,30 @@ pub(super) fn stop_propagation() -> io::Result<()> {
     set_flags(Path::new("/"), MsFlags::MS_SLAVE | MsFlags::MS_REC)
 }
 
-/// A file of the host that the session covers with its own version.
+/// A file of the host that the session *covers*: it mounts its own version, the *cover*, over the file's path.
+///
+/// The cover derives from the host's file, which can change during the session. The owner therefore calls
+/// [`Self::update`] again and again. Each call finds the host's file as [`Original`] describes, rewrites the cover, and
+/// mounts it unless the path still shows it.
 pub(super) struct CoveredFile {
     path: PathBuf,
+    /// Where the cover is stored, in the session's directory.
     cover: PathBuf,
-    /// The host's directory, which [`FileMounts`] may hide later.
+    /// The host's directory. It is opened early, because [`FileMounts`] may replace it later.
     parent: Option<File>,
-    /// The host's file, unless it is a socket.
+    /// The host's file as of the last update. `None` if it cannot be opened, like a socket.
     original: Option<File>,
+}
+
+/// Where an update finds the host's version of a [`CoveredFile`].
+enum Original {
+    /// The host's directory shows it. Either no cover is mounted, because this is the first update or the host has
+    /// replaced the file, or the cover is mounted in the session's replacement of that directory.
+    InHostDirectory(File),
+    /// It cannot be opened through the host's directory, but no cover hides the path.
+    AtPath,
+    /// The cover hides it. The file of the previous update still shows what the host writes in place.
+    Hidden,
 }
 
 impl CoveredFile {
@@ -43,7 +59,60 @@ impl CoveredFile {
         }
     }
 
-    fn open_at_host(&self) -> Option<File> {
+    /// Covers the file if it exists. `convert` derives the content from the host's.
+    pub(super) fn update(&mut self, convert: impl FnOnce(&[u8]) -> Vec<u8>) -> Result<()> {
+        let Ok(visible) = self.path.metadata() else {
+            return Ok(());
+        };
+        self.cover_existing(&visible, convert)
+            .with_context(|| format!("cannot mount the session's {}", self.path.display()))
+    }
+
+    /// `visible` describes the file that the session currently sees at the path.
+    fn cover_existing(
+        &mut self,
+        visible: &Metadata,
+        convert: impl FnOnce(&[u8]) -> Vec<u8>,
+    ) -> io::Result<()> {
+        let cover = File::options()
+            .write(true)
+            .create(true)
+            .truncate(false)
+            .mode(0o644)
+            .open(&self.cover)?;
+        let cover_metadata = cover.metadata()?;
+        let is_mounted = is_same_file(visible, &cover_metadata);
+
+        match self.find_original(&cover_metadata, is_mounted) {
+            Original::InHostDirectory(file) => self.original = Some(file),
+            Original::AtPath => self.original = File::open(&self.path).ok(),
+            Original::Hidden => {}
+        }
+        let content = convert(&self.read_original()?);
+        if fs::read(&self.cover)? != content {
+            // In place, because a mount does not follow a rename.
+            hosts::overwrite(&cover, &content)?;
+        }
+
+        if !is_mounted {
+            attach(&self.cover, &self.path, MsFlags::MS_BIND)?;
+        }
+        Ok(())
+    }
+
+    fn find_original(&self, cover: &Metadata, is_mounted: bool) -> Original {
+        let is_cover = |file: &File| {
+            file.metadata()
+                .is_ok_and(|found| is_same_file(&found, cover))
+        };
+        match self.open_in_host_directory() {
+            Some(file) if !is_cover(&file) => Original::InHostDirectory(file),
+            Some(_) | None if is_mounted => Original::Hidden,
+            Some(_) | None => Original::AtPath,
+        }
+    }
+
+    fn open_in_host_directory(&self) -> Option<File> {
         let opened = openat(
             self.parent.as_ref()?,
             self.path.file_name()?,
@@ -53,48 +122,19 @@ impl CoveredFile {
         opened.ok().map(File::from)
     }
 
-    /// Covers the file if it exists. `convert` derives the content from the host's.
-    pub(super) fn update(&mut self, convert: impl FnOnce(&[u8]) -> Vec<u8>) -> Result<()> {
-        let Ok(visible) = self.path.metadata() else {
-            return Ok(());
-        };
-        let update = || -> io::Result<()> {
-            let cover = File::options()
-                .write(true)
-                .create(true)
-                .truncate(false)
-                .mode(0o644)
-                .open(&self.cover)?;
-            let own = cover.metadata()?;
-            let is_cover =
-                |other: fs::Metadata| (other.dev(), other.ino()) == (own.dev(), own.ino());
-            let is_covered = is_cover(visible);
-            if let Some(current) = self
-                .open_at_host()
-                .filter(|file| !file.metadata().is_ok_and(is_cover))
-            {
-                self.original = Some(current);
-            } else if !is_covered {
-                self.original = File::open(&self.path).ok();
-            }
-            let mut original = Vec::new();
-            if let Some(file) = &mut self.original {
-                file.rewind()?;
-                file.read_to_end(&mut original)?;
-            }
-            let content = convert(&original);
-            if fs::read(&self.cover)? != content {
-                // In place, because a mount does not follow a rename.
-                hosts::overwrite(&cover, &content)?;
-            }
-            if is_covered {
-                Ok(())
-            } else {
-                attach(&self.cover, &self.path, MsFlags::MS_BIND)
-            }
-        };
-        update().with_context(|| format!("cannot mount the session's {}", self.path.display()))
+    /// A file that cannot be opened counts as empty.
+    fn read_original(&mut self) -> io::Result<Vec<u8>> {
+        let mut content = Vec::new();
+        if let Some(file) = &mut self.original {
+            file.rewind()?;
+            file.read_to_end(&mut content)?;
+        }
+        Ok(content)
     }
+}
+
+fn is_same_file(one: &Metadata, other: &Metadata) -> bool {
+    one.dev() == other.dev() && one.ino() == other.ino()
 }
 
 /// Adds files to directories that the user cannot write to.
@@ -108,10 +148,11 @@ pub(super) struct FileMounts {
     replaced: BTreeMap<u64, PathBuf>,
     /// The links that have become directories, with their former targets.
     expanded_links: Vec<(PathBuf, PathBuf)>,
-    /// Has the content of all `emptyDir` volumes.
+    /// The directory in memory that holds all `emptyDir` volumes.
     scratch: PathBuf,
     /// Set once `scratch` is mounted.
     scratch_device: Option<u64>,
+    /// Set by [`Self::seal`], once commands may run. No further directory is replaced then.
     is_sealed: bool,
 }
 
@@ -201,7 +242,7 @@ impl FileMounts {
         if std::mem::replace(&mut self.is_sealed, true) {
             return Ok(());
         }
-        // Only now, because the target may have gained files too.
+        // The entries are linked this late, because the session may have added files to a link's target too.
         for (directory, target) in &self.expanded_links {
             link_entries(target, directory)?;
         }
@@ -265,7 +306,8 @@ fn mirror(entry: &fs::DirEntry, target: &Path) -> io::Result<()> {
     if kind.is_symlink() {
         return symlink(fs::read_link(entry.path())?, target);
     }
-    // These are covered later, which the kernel refuses for a mounted file that the host has replaced.
+    // These two are copied, because the session covers them later. The kernel refuses to cover a mounted file once the
+    // host has replaced it.
     if kind.is_file()
         && [hosts::PATH, dns::CONFIG_PATH]
             .iter()
