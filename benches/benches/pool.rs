@@ -1,4 +1,4 @@
-//! One step of the agent's pool, by the number of known proxies. The driver makes a step after the end of a dial or
+//! One step of the agent's pool, by the number of known proxies. The driver makes a step after the end of an attempt or
 //! connection, after a new list of members, and after a wait.
 //!
 //! In `at_rest`, all proxies are connected. In `dialling`, all but ten are, which have failed and cool down.
@@ -16,7 +16,8 @@ use criterion::{BenchmarkId, Criterion, criterion_group, criterion_main};
 use mesh_proto::NodeName;
 use mesh_proto::name::Generation;
 use mesh_proto::pool::{
-    Action, DialDestination, JitterSource, Limits, Member, MemberState, Pool, ReachedProxy, Verdict,
+    Action, AttemptDestination, JitterSource, Limits, Member, MemberState, Pool, ReachedProxy,
+    Verdict,
 };
 use mesh_proto::time::Time;
 use mesh_proto::tracker::LeaseId;
@@ -76,18 +77,18 @@ fn pool(proxies: usize, failing: usize) -> (Pool, LeaseId) {
     let mut first = None;
     let unreachable: Vec<NodeName> = (proxies - failing..proxies).map(name).collect();
     while let Some(action) = pool.poll(Time::ZERO) {
-        let Action::Dial { lease, whom } = action else {
+        let Action::Connect { lease, whom } = action else {
             continue;
         };
         match whom {
-            DialDestination::Directed { proxy, .. } if unreachable.contains(&proxy) => {
+            AttemptDestination::Directed { proxy, .. } if unreachable.contains(&proxy) => {
                 pool.failed(Time::ZERO, lease, &mut Longest);
             }
-            DialDestination::Directed { proxy, .. } => {
+            AttemptDestination::Directed { proxy, .. } => {
                 let verdict = pool.connected(Time::ZERO, lease, reached(proxy), &mut Longest);
                 assert_eq!(verdict, Verdict::Keep);
             }
-            DialDestination::Configured { .. } => {
+            AttemptDestination::Configured { .. } => {
                 if pool.connected(Time::ZERO, lease, reached(name(0)), &mut Longest)
                     == Verdict::Keep
                 {

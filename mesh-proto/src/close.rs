@@ -139,7 +139,7 @@ codes! {
         /// The peer's cluster or the authority that issued its certificate is no longer trusted, or its
         /// identity is denied.
         Untrusted = 9, "untrusted";
-        /// An operator closed the connection; the dialer may reconnect.
+        /// An operator closed the connection; the client may reconnect.
         Kicked = 10, "kicked";
         /// The process of a user or an agent exits, so its streams cannot resume.
         Exited = 11, "exited";

@@ -26,7 +26,7 @@
 //! | [`grant`] | the permissions of principals at a proxy |
 //! | [`intercept`] | which developer session gets a request, and when an intercept ends |
 //! | [`membership`] | the proxies' view of each other |
-//! | [`pool`] | the agent's connection pool: which proxies to dial, when, and which connections to release |
+//! | [`pool`] | the agent's connection pool: which proxies to connect to, when, and which connections to release |
 //! | [`principal`] | principals, on whose behalf a stream is opened |
 //! | [`refusal`] | the reasons for which a dial is refused |
 //! | [`remedy`] | what to do about a failure, with its commands and config entries as values |
@@ -39,7 +39,7 @@
 //! | [`site`] | the table that finds a site by host name and path |
 //! | `text` | shortens and quotes texts for messages |
 //! | [`time`] | points in time, which all state machines take as arguments |
-//! | [`tracker`] | leases: whether an agent should dial one more proxy |
+//! | [`tracker`] | leases: whether an agent should connect to one more proxy |
 //! | [`transport_selection`] | the choice between UDP and WebSocket, and the return to UDP |
 //! | [`tunnel`] | tunnel resources: fields, checks, the stored form |
 //! | [`wire`] | frames, their limits and their encoding |

@@ -1,4 +1,4 @@
-//! The agent's connection pool: which proxies to dial, when, and which connections to release.
+//! The agent's connection pool: which proxies to connect to, when, and which connections to release.
 //!
 //! An agent must stay connected to several proxies while they start, stop, fail and are upgraded. All agents of a fleet
 //! see these events at the same time, and must not react all at once. The pool makes these decisions without I/O. Its
@@ -8,50 +8,50 @@
 //!
 //! | term | meaning |
 //! |---|---|
-//! | *dial* | an attempt to connect to a proxy. Outside the pool, the word means a request for a stream to a target |
-//! | *lease* | the [tracker](crate::tracker)'s permission for one dial. It then identifies the connection |
+//! | *attempt* | a connection attempt: one try of the agent to connect to a proxy |
+//! | *lease* | the [tracker](crate::tracker)'s permission for one attempt. It then identifies the connection |
 //! | *member* | a proxy in the list of the cluster's proxies, which each proxy sends to its agents |
 //! | *desired* proxy | a live proxy with the highest generation (rollout number) of its group (deployment) |
 //! | *epoch* | the number of one start of a proxy. A later start has a higher one |
 //! | *draining* proxy | one that has announced that it will stop |
-//! | *retired* proxy | one that is known, but is not desired or dialled, because it is draining or reported as gone |
+//! | *retired* proxy | one that is known, but is neither desired nor tried, because it is draining or reported as gone |
 //! | *claim* | the tracker's record that a proxy is connected. Only one connection can claim a proxy |
 //! | *configured* address | an address in the agent's config. It may be a load balancer, and lead to any proxy |
-//! | *directed* dial | a dial to one particular proxy, at the addresses that it advertises |
-//! | *duplicate* | a dial that has reached a proxy that is already connected, or is not needed |
+//! | *directed* attempt | an attempt to connect to one particular proxy, at the addresses that it advertises |
+//! | *duplicate* | an attempt that has reached a proxy that is already connected, or is not needed |
 //! | *view* | the known proxies, and the number of wanted connections |
-//! | *spread* | a duration, announced by the proxies, over which the agents of a fleet distribute their dials |
+//! | *spread* | a duration, announced by the proxies, over which the agents of a fleet distribute their attempts |
 //! | *settled* connection | one that has been open for [`Limits::settle`] |
 //! | *released* connection | one that the pool has given up. It stays open until its streams have ended |
 //! | *silent* connection | an open one on which the proxy has stopped acknowledging packets |
-//! | *move* | one dial more than the wanted number, to a proxy that ranks above a connected one |
+//! | *move* | an attempt to open one connection more than the wanted number, to a proxy that ranks above a connected one |
 //! | *stand-in* | a proxy of an older generation that is used while a desired one cannot be reached |
 //!
 //! # Rules
 //!
 //! The tracker decides whether one more connection is wanted. The pool chooses the proxy and the time.
 //!
-//! ## Which proxy to dial
+//! ## Which proxy to connect to
 //!
-//! - The first dial uses a configured address. The proxy that answers sends the list of all proxies.
-//! - Later dials are directed to a desired proxy that is not connected. Rendezvous hashing chooses it, so that the
-//!   agents of a fleet spread evenly. While directed dials fail, the pool also dials the configured addresses.
-//! - An agent that reaches proxies only through a load balancer dials it until it selects a missing proxy. Duplicates
-//!   are normal then: the waits do not grow, and the balancer comes before proxies that have failed. This ends when
-//!   there are more duplicates in a row than a random choice would explain.
+//! - The first attempt uses a configured address. The proxy that answers sends the list of all proxies.
+//! - Later attempts are directed to a desired proxy that is not connected. Rendezvous hashing chooses it, so that the
+//!   agents of a fleet spread evenly. While directed attempts fail, the pool also tries the configured addresses.
+//! - An agent that reaches proxies only through a load balancer tries it until the balancer selects a missing proxy.
+//!   Duplicates are normal then: the waits do not grow, and the balancer comes before proxies that have failed. This
+//!   ends when there are more duplicates in a row than a random choice would explain.
 //! - While a desired proxy cannot be reached and connections are missing, stand-ins take its place.
 //! - A [silent](Pool::silent) connection is replaced like a lost one, by another proxy if one is left.
 //! - A lost proxy that the others report as down may only be cut off from them. The pool keeps looking for it.
 //!
-//! ## When to dial
+//! ## When to connect
 //!
 //! - A proxy that failed, or an address that led to a connected proxy, cools down without delaying the others. The
-//!   number of concurrent dials is limited. All waits grow exponentially, with full jitter. They are reset when a
+//!   number of concurrent attempts is limited. All waits grow exponentially, with full jitter. They are reset when a
 //!   connection has settled, not when it opens, because it may close again at once.
 //! - Many agents may lose a proxy or learn of a new one at the same time. Each then waits for a part of the spread: a
 //!   random part after a loss, and a part derived from the agent's name for a new proxy.
 //! - The spread also keeps new connections to the rate that the proxies chose. The bound of the wait after a failure is
-//!   at least twice the spread. While a connection is open, dials to configured addresses are at least one spread
+//!   at least twice the spread. While a connection is open, attempts to configured addresses are at least one spread
 //!   apart.
 //!
 //! ## When to release a connection
@@ -75,8 +75,8 @@ use crate::time::Time;
 use crate::tracker::{DEFAULT_TTL, LeaseId, Tracker};
 
 mod action;
+mod attempt;
 mod cooldown;
-mod dial;
 mod distances;
 mod ignored;
 mod limits;
@@ -91,13 +91,13 @@ mod silent;
 #[cfg(test)]
 mod tests;
 
-pub use action::{Action, Counts, DialDestination, ReachedProxy, Verdict};
+pub use action::{Action, AttemptDestination, Counts, ReachedProxy, Verdict};
 use cooldown::Cooldown;
 pub use cooldown::JitterSource;
 use distances::Distances;
 #[doc(hidden)]
 pub use distances::{Failover, RoundTrips};
-pub use ignored::{Ignored, IgnoredCounts, can_be_dialled};
+pub use ignored::{Ignored, IgnoredCounts, is_connectable};
 pub use limits::Limits;
 use lost::LostProxy;
 use member::KnownProxy;
@@ -135,11 +135,11 @@ struct PooledConnection {
 /// The connection pool of one agent. The [module documentation](crate::pool) has its terms and rules.
 ///
 /// The pool is a pure state machine. Its inputs are methods that take the time. After each input, and at
-/// [`Pool::next_wake`], call [`Pool::poll`] until it returns `None`. Each [`Action::Dial`] must end in exactly one call
+/// [`Pool::next_wake`], call [`Pool::poll`] until it returns `None`. Each [`Action::Connect`] must end in exactly one call
 /// of [`Pool::connected`] or [`Pool::failed`], and each connection that is kept in [`Pool::closed`].
 ///
-/// At any time, a lease belongs to only one of a dial, a connection and a silent connection. The dials hold exactly the
-/// tracker's leases in flight. Each claim belongs to a connection that is neither released nor silent.
+/// At any time, a lease belongs to only one of an attempt, a connection and a silent connection. The attempts hold
+/// exactly the tracker's leases in flight. Each claim belongs to a connection that is neither released nor silent.
 #[derive(Debug)]
 pub struct Pool {
     agent: NodeName,
@@ -151,8 +151,9 @@ pub struct Pool {
     announced_count: Option<u32>,
     /// The known proxies, including draining and stopped ones whose entries have not expired.
     members: BTreeMap<NodeName, KnownProxy>,
-    /// The dials in progress, each with the proxy that it is directed to, or `None` for a configured address.
-    dials: BTreeMap<LeaseId, Option<NodeName>>,
+    /// The connection attempts in progress, each with the proxy that it is directed to, or `None` for a configured
+    /// address.
+    attempts: BTreeMap<LeaseId, Option<NodeName>>,
     /// The open connections that are not silent, including released ones.
     connections: BTreeMap<LeaseId, PooledConnection>,
     /// The open connections whose paths are [silent](crate::silence). They claim no proxy, so they get replaced.
@@ -161,21 +162,21 @@ pub struct Pool {
     lost: Vec<LostProxy>,
     /// Whether streams wait for a connection: see [`Pool::set_urgent`].
     is_urgent: bool,
-    /// The last directed dial that was given a configured address to try as well: see [`Pool::take_fallback`]. That
-    /// dial may have ended.
+    /// The last directed attempt that was given a configured address to try as well: see [`Pool::take_fallback`]. That
+    /// attempt may have ended.
     fallback: Option<LeaseId>,
-    /// The configured addresses, which are dialled in turn.
+    /// The configured addresses, which are tried in turn.
     addresses: Vec<String>,
-    /// The index in `addresses` of the one to dial next.
+    /// The index in `addresses` of the one to try next.
     next_address: usize,
-    /// The wait before the next dial to a configured address, after such dials have failed.
+    /// The wait before the next attempt to a configured address, after such attempts have failed.
     configured_failures: Cooldown,
-    /// The wait before the next dial to a configured address, after such dials were duplicates.
+    /// The wait before the next attempt to a configured address, after such attempts were duplicates.
     duplicates: Cooldown,
-    /// The number of duplicates in a row during a *discovery*, in which the pool dials a load balancer until it selects
-    /// a missing proxy: see [`Pool::is_discovering`]. `None` if a failed dial has ended the discovery.
+    /// The number of duplicates in a row during a *discovery*, in which the pool tries a load balancer until it selects
+    /// a missing proxy: see [`Pool::is_discovering`]. `None` if a failed attempt has ended the discovery.
     misses: Option<u8>,
-    /// The pool dials no proxy before this time.
+    /// The pool starts no attempt before this time.
     paced_until: Time,
     /// The spread that applies: the longest one among the connections at the last announcement.
     spread: Duration,
@@ -215,7 +216,7 @@ impl Pool {
             configured_count: connection_count,
             announced_count: None,
             members: BTreeMap::new(),
-            dials: BTreeMap::new(),
+            attempts: BTreeMap::new(),
             connections: BTreeMap::new(),
             silent: BTreeMap::new(),
             lost: Vec::new(),
@@ -262,9 +263,9 @@ impl Pool {
         self.tracker.set_connection_count(self.count());
     }
 
-    /// Handles an announcement of the proxy at the other end of `from`: how many connections an agent keeps
-    /// unless its config sets a number, and over how long agents spread their dials after a loss. The longest
-    /// spread of all connections applies, because a proxy that has just started knows few agents.
+    /// Handles an announcement of the proxy at the other end of `from`: how many connections an agent keeps unless its
+    /// config sets a number, and over how long agents spread their connection attempts after a loss. The longest spread
+    /// of all connections applies, because a proxy that has just started knows few agents.
     pub fn announced(
         &mut self,
         from: Option<LeaseId>,
@@ -279,7 +280,7 @@ impl Pool {
             connection.spread = spread;
         }
         let others = self.connections.values().map(|other| other.spread);
-        // Only an announcement recomputes the spread. That of a lost connection therefore still applies to the dials
+        // Only an announcement recomputes the spread. That of a lost connection therefore still applies to the attempts
         // that replace it.
         self.spread = others.max().unwrap_or_default().max(spread);
     }
@@ -306,13 +307,13 @@ impl Pool {
 
         self.retire(now, &name, MemberState::Draining);
 
-        // The replacement is needed well before the drain deadline, so its dial begins in the first half of that time.
-        // A wait that is already running is shortened if necessary, but never extended.
-        let dial_at = now + jitter.up_to(self.spread.min(within / 2));
+        // The replacement is needed well before the drain deadline, so its attempt begins in the first half of that
+        // time. A wait that is already running is shortened if necessary, but never extended.
+        let attempt_at = now + jitter.up_to(self.spread.min(within / 2));
         if now < self.paced_until {
-            self.paced_until = self.paced_until.min(dial_at);
+            self.paced_until = self.paced_until.min(attempt_at);
         } else {
-            self.paced_until = dial_at;
+            self.paced_until = attempt_at;
         }
     }
 
@@ -348,7 +349,7 @@ impl Pool {
 
         let action = self
             .poll_release(now)
-            .or_else(|| self.poll_dial(now))
+            .or_else(|| self.poll_attempt(now))
             .or_else(|| self.poll_move(now));
         self.assert_invariants();
         action
@@ -401,7 +402,7 @@ impl Pool {
                 _ => self.tracker.claimed_desired() + reported_down,
             },
             held: self.connections.len() + self.silent.len(),
-            dialling: self.dials.len(),
+            dialling: self.attempts.len(),
             cooling: self
                 .members
                 .iter()
@@ -412,13 +413,13 @@ impl Pool {
         }
     }
 
-    /// When the wait after failed dials to the configured addresses ends.
+    /// When the wait after failed attempts to the configured addresses ends.
     #[must_use]
     pub fn backoff_until(&self) -> Time {
         self.configured_failures.until()
     }
 
-    /// The duration over which the agents of its proxies spread their dials.
+    /// The duration over which the agents of its proxies spread their connection attempts.
     #[must_use]
     pub fn spread(&self) -> Duration {
         self.spread
@@ -447,7 +448,7 @@ impl Pool {
         })
     }
 
-    /// The proxy at the other end of a connection. `None` if the lease belongs to a dial or to a silent connection.
+    /// The proxy at the other end of a connection. `None` if the lease belongs to an attempt or to a silent connection.
     fn connected_to(&self, lease: LeaseId) -> Option<&ReachedProxy> {
         Some(&self.connections.get(&lease)?.reached)
     }
@@ -494,15 +495,15 @@ impl Pool {
         let is_connection = |lease: &LeaseId| self.connections.contains_key(lease);
 
         debug_assert_eq!(
-            self.dials.len(),
+            self.attempts.len(),
             self.tracker.inflight(),
-            "each lease in flight belongs to one dial"
+            "each lease in flight belongs to one attempt"
         );
         debug_assert!(
-            self.dials
+            self.attempts
                 .keys()
                 .all(|lease| !is_connection(lease) && !self.silent.contains_key(lease)),
-            "a lease belongs to both a dial and a connection"
+            "a lease belongs to both an attempt and a connection"
         );
         debug_assert!(
             !self.silent.keys().any(is_connection),
@@ -514,12 +515,12 @@ impl Pool {
             "each claim belongs to a connection that is neither released nor silent"
         );
         debug_assert!(
-            self.dial_of_move()
-                .is_none_or(|lease| self.dials.contains_key(&lease)),
-            "a move waits for a dial that has ended"
+            self.attempt_of_move()
+                .is_none_or(|lease| self.attempts.contains_key(&lease)),
+            "a move waits for an attempt that has ended"
         );
 
-        debug_assert!(self.dials.len() <= self.limits.parallel_dials_max);
+        debug_assert!(self.attempts.len() <= self.limits.parallel_attempts_max);
         debug_assert!(self.next_address < self.addresses.len().max(1));
         debug_assert!(self.spread <= self.limits.spread_max);
     }

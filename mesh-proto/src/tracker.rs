@@ -1,12 +1,11 @@
-//! The lease tracker, which decides whether an agent should dial one more proxy.
+//! The lease tracker, which decides whether an agent should connect to one more proxy.
 //!
-//! An agent learns of proxies from the lists of members that they send, and has at most one connection to each. A
-//! *dial* is an attempt to connect to a proxy. Through a load balancer it may reach any proxy, so dials must be counted
-//! before their proxies are known. Each dial therefore needs a *lease*, a permission that is bound to a proxy once that
-//! proxy has answered.
+//! An agent learns of proxies from the lists of members that they send, and has at most one connection to each. Through
+//! a load balancer, a connection attempt may reach any proxy, so attempts must be counted before their proxies are
+//! known. Each attempt therefore needs a *lease*, a permission that is bound to a proxy once that proxy has answered.
 //!
-//! The [pool](crate::pool) owns the tracker. The tracker decides *whether* to dial; the pool decides which proxy to
-//! dial, and when.
+//! The [pool](crate::pool) owns the tracker. The tracker decides *whether* to connect; the pool decides to which proxy,
+//! and when.
 //!
 //! | term | meaning |
 //! |---|---|
@@ -73,10 +72,10 @@ struct Entry {
     expiry: Time,
 }
 
-/// Counts the known proxies, the connections and the dials of one agent in one cluster.
+/// Counts the known proxies, the connections and the connection attempts of one agent in one cluster.
 ///
-/// Call [`acquire`](Self::acquire) before a dial, [`claim`](Self::claim) when a proxy has answered, and
-/// [`release`](Self::release) when the dial has failed or its connection has ended. [`track`](Self::track) and
+/// Call [`acquire`](Self::acquire) before an attempt, [`claim`](Self::claim) when a proxy has answered, and
+/// [`release`](Self::release) when the attempt has failed or its connection has ended. [`track`](Self::track) and
 /// [`retire`](Self::retire) may be called at any time. The [module documentation](crate::tracker) has the terms and the
 /// rules.
 ///
@@ -119,13 +118,13 @@ impl Tracker {
         self.count = count;
     }
 
-    /// Removes expired proxies, and requests a lease for one dial. Returns `None` if no further dial is wanted.
+    /// Removes expired proxies, and requests a lease for one attempt. Returns `None` if no further attempt is wanted.
     pub fn acquire(&mut self, now: Time) -> Option<LeaseId> {
         self.tracked.retain(|_, entry| entry.expiry >= now);
 
         let inflight = self.inflight();
-        // An agent without a connection or without a known proxy must dial even if no connection is wanted, because it
-        // learns of proxies only over a connection. One such dial at a time is enough.
+        // An agent without a connection or without a known proxy must try to connect even if no connection is wanted,
+        // because it learns of proxies only over a connection. One such attempt at a time is enough.
         let first_contact = inflight == 0 && (self.claimed.is_empty() || self.tracked.is_empty());
         let more_wanted = || self.want() > self.claimed_desired() + inflight;
         if !first_contact && !more_wanted() {

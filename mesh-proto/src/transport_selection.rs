@@ -85,7 +85,7 @@ pub struct AttemptPlan {
     pub head_start: Duration,
 }
 
-/// What one dialer knows about UDP, with a schedule for the return to UDP for each proxy.
+/// What one client knows about UDP, with a schedule for the return to UDP for each proxy.
 ///
 /// Call [`plan`](Self::plan) before each attempt. Report a connection over UDP with [`udp_opened`](Self::udp_opened)
 /// and later [`udp_closed`](Self::udp_closed), and one over WebSocket with
@@ -167,9 +167,9 @@ impl TransportSelector {
     /// Records that a connection over UDP has fallen [silent](crate::silence), which changes the head start of UDP for
     /// a while.
     ///
-    /// `spread` is the time over which the agents of a fleet distribute their dials, and UDP gets at least half of it,
-    /// within the limit of [`Self::plan`]. The proxies may only be busy, and a WebSocket beside each handshake would
-    /// double their work.
+    /// `spread` is the time over which the agents of a fleet distribute their connection attempts, and UDP gets at
+    /// least half of it, within the limit of [`Self::plan`]. The proxies may only be busy, and a WebSocket beside each
+    /// handshake would double their work.
     pub fn udp_silent(&mut self, now: Time, spread: Duration) {
         self.silence_counts_until = now + SILENCE_COUNTS_FOR;
         self.head_start_after_silence = HEAD_START_AFTER_SILENCE.max(spread / 2);

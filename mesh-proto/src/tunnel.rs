@@ -57,7 +57,7 @@ const VERSION: u64 = 1;
 pub struct Draft {
     /// The cluster at the other end.
     pub cluster: String,
-    /// The addresses to dial: `host`, `host:port`, `v4:port` or `[v6]:port`.
+    /// The addresses to connect to: `host`, `host:port`, `v4:port` or `[v6]:port`.
     pub addresses: Vec<String>,
     /// How many connections each proxy of this cluster keeps; 0 is one to each proxy of the other cluster.
     pub connections: u64,
@@ -128,7 +128,7 @@ impl Tunnel {
         &self.cluster
     }
 
-    /// The addresses to dial, in the order of the draft. There is at least one, and no duplicate.
+    /// The addresses to connect to, in the order of the draft. There is at least one, and no duplicate.
     #[must_use]
     pub fn addresses(&self) -> &[DialAddress] {
         &self.addresses

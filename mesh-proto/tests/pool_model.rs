@@ -1,4 +1,4 @@
-//! Simulates fleets of agents' pools in virtual time, and counts dials and connections.
+//! Simulates fleets of agents' pools in virtual time, and counts connection attempts and connections.
 
 mod faults;
 mod fleet;

@@ -1,17 +1,17 @@
 //! The values that the [pool](super) exchanges with its driver, the code that opens and closes the connections.
 //!
-//! The pool returns an [`Action`]. When a *dial*, an attempt to connect to a proxy, is answered, the driver reports the
-//! [`ReachedProxy`], and gets a [`Verdict`]. A *lease* identifies a dial, and later its connection.
+//! The pool returns an [`Action`]. When a proxy answers a connection attempt, the driver reports the [`ReachedProxy`],
+//! and gets a [`Verdict`]. A *lease* identifies an attempt, and later its connection.
 
 use crate::name::{Generation, Group, NodeName};
 use crate::tracker::LeaseId;
 
 use super::ReleaseReason;
 
-/// The destination of a dial.
+/// The destination of a connection attempt.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum DialDestination {
-    /// Any proxy that answers at this configured address. Dial it from a new socket, so that a load balancer sees a new
+pub enum AttemptDestination {
+    /// Any proxy that answers at this configured address. Connect from a new socket, so that a load balancer sees a new
     /// flow, and can select another proxy.
     Configured {
         /// The address as written in the config.
@@ -29,12 +29,12 @@ pub enum DialDestination {
 /// An instruction for the driver.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
-    /// Dial a proxy.
-    Dial {
-        /// The lease of the dial.
+    /// Start a connection attempt.
+    Connect {
+        /// The lease of the attempt.
         lease: LeaseId,
         /// The destination.
-        whom: DialDestination,
+        whom: AttemptDestination,
     },
     /// Release a connection: notify the proxy, and close it when its streams have ended.
     LetGo {
@@ -45,7 +45,7 @@ pub enum Action {
     },
 }
 
-/// The proxy that answered a dial.
+/// The proxy that answered a connection attempt.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReachedProxy {
     /// The proxy's name in its certificate.
@@ -58,7 +58,7 @@ pub struct ReachedProxy {
     pub generation: Generation,
 }
 
-/// Whether to keep the connection of an answered dial.
+/// Whether to keep the connection of an answered attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
     /// Keep the connection.
@@ -80,8 +80,8 @@ pub struct Counts {
     pub connected: usize,
     /// All connections, including those to old generations and draining proxies.
     pub held: usize,
-    /// Dials in progress.
+    /// Connection attempts in progress.
     pub dialling: usize,
-    /// Proxies that are not connected, and are not dialled yet because of the wait after a failure.
+    /// Proxies that are not connected, and are not tried yet because of the wait after a failure.
     pub cooling: usize,
 }

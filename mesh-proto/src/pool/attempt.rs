@@ -1,28 +1,28 @@
-//! Chooses the next *dial* of the [pool](super), an attempt to connect to a proxy, and starts the waits after failures.
+//! Chooses the next connection attempt of the [pool](super), and starts the waits after failures.
 //!
 //! | term | meaning |
 //! |---|---|
-//! | *directed* dial | a dial to one known proxy, at the addresses that it advertises |
+//! | *directed* attempt | an attempt to connect to one known proxy, at the addresses that it advertises |
 //! | *configured* address | an address from the agent's config. It may be a load balancer, so any proxy may answer |
 //! | *desired* proxy | a live proxy of the newest *generation*, that is, of the latest rollout |
-//! | *stand-in* | a proxy of an older generation, which is dialled while a desired one is unreachable |
-//! | *lease* | the permission for one more dial, from the [tracker](crate::tracker) |
+//! | *stand-in* | a proxy of an older generation, which is tried while a desired one is unreachable |
+//! | *lease* | the permission for one more attempt, from the [tracker](crate::tracker) |
 //! | *in use* | a connection that the pool has not *released*, that is, left open only for its remaining streams |
-//! | *spread* | the time over which the proxies want the dials of all their agents, the *fleet*, to arrive |
+//! | *spread* | the time over which the proxies want the attempts of all their agents, the *fleet*, to arrive |
 //!
-//! Each poll calls [`Pool::poll_dial`], which chooses a destination, and then requests a lease. The order is:
+//! Each poll calls [`Pool::poll_attempt`], which chooses a destination, and then requests a lease. The order is:
 //!
-//! 1. A proxy whose last dial has not failed.
+//! 1. A proxy whose last attempt has not failed.
 //! 2. A configured address. It comes first if many proxies are unreachable.
-//! 3. A proxy whose last dial has failed, once its wait has ended.
+//! 3. A proxy whose last attempt has failed, once its wait has ended.
 //!
-//! An agent that reaches proxies only through a load balancer must dial it until it happens to select a missing proxy.
-//! This is a *discovery*. A dial that reaches no additional proxy is a *duplicate*, or *miss*. Misses are expected
-//! during a discovery, so they do not make the waits grow.
+//! An agent that reaches proxies only through a load balancer must try it until the balancer happens to select a
+//! missing proxy. This is a *discovery*. An attempt that reaches no additional proxy is a *duplicate*, or *miss*.
+//! Misses are expected during a discovery, so they do not make the waits grow.
 //!
-//! The *driver*, which does the pool's I/O, may add a configured address to a directed dial ([`Pool::take_fallback`]).
-//! The handlers of failures, in `outcome.rs` and `silent.rs`, start the waits through the functions at the end of this
-//! file.
+//! The *driver*, which does the pool's I/O, may add a configured address to a directed attempt
+//! ([`Pool::take_fallback`]). The handlers of failures, in `outcome.rs` and `silent.rs`, start the waits through the
+//! functions at the end of this file.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -34,7 +34,7 @@ use crate::tracker::LeaseId;
 
 use super::cooldown::{DelayBounds, JitterSource};
 use super::member::KnownProxy;
-use super::{Action, DialDestination, Pool, PooledConnection, rendezvous};
+use super::{Action, AttemptDestination, Pool, PooledConnection, rendezvous};
 
 /// A discovery ends when a load balancer that chooses at random would cause so many misses in a row with less than this
 /// probability. For example, with one of two proxies connected, it ends after 14 misses.
@@ -43,47 +43,46 @@ const MISSES_CHANCE_MIN: f64 = 1e-4;
 /// The maximum number of misses in a row of one discovery.
 const MISSES_MAX: u8 = 64;
 
-/// During a discovery, proxies that have failed are not dialled if the wait for the load balancer ends within this
-/// time.
+/// During a discovery, proxies that have failed are not tried if the wait for the load balancer ends within this time.
 const DISCOVERY_WAIT_MAX: Duration = Duration::from_secs(2);
 
-/// A proxy that could be dialled.
+/// A proxy that could be tried.
 type Candidate<'a> = (&'a NodeName, &'a KnownProxy);
 
 impl Pool {
-    /// The next dial, if one more connection is wanted and a proxy or address may be dialled.
-    pub(super) fn poll_dial(&mut self, now: Time) -> Option<Action> {
+    /// The next attempt, if one more connection is wanted and a proxy or address may be tried.
+    pub(super) fn poll_attempt(&mut self, now: Time) -> Option<Action> {
         if now < self.paced_until {
             return None;
         }
         let destination = self.choose_destination(now)?;
-        let lease = if self.is_dialling_for_move() {
-            // To rebalance, the pool is making an extra dial, a *move*, which holds a lease. Allow one more lease, so
-            // that a slow move does not delay the replacement of a lost connection.
+        let lease = if self.is_connecting_for_move() {
+            // To rebalance, the pool is making an extra attempt, a *move*, which holds a lease. Allow one more lease,
+            // so that a slow move does not delay the replacement of a lost connection.
             self.acquire_one_more(now)?
         } else {
             self.tracker.acquire(now)?
         };
-        Some(self.begin_dial(lease, destination))
+        Some(self.begin_attempt(lease, destination))
     }
 
-    /// Returns a *fallback* for the directed dial of `lease`: a configured address to try beside the advertised ones,
-    /// at which any proxy may answer.
+    /// Returns a *fallback* for the directed attempt of `lease`: a configured address to try beside the advertised
+    /// ones, at which any proxy may answer.
     ///
-    /// The advertised addresses may all be out of reach. A dial gets a fallback only while no connection works, and
-    /// only one dial has one at a time.
+    /// The advertised addresses may all be out of reach. An attempt gets a fallback only while no connection works, and
+    /// only one attempt has one at a time.
     pub fn take_fallback(&mut self, lease: LeaseId) -> Option<String> {
         let is_taken = self
             .fallback
-            .is_some_and(|dial| self.dials.contains_key(&dial));
-        // `dials` has `None` for a dial that already goes to a configured address, and so needs no fallback.
-        if is_taken || self.dials.get(&lease)?.is_none() || self.in_use().next().is_some() {
+            .is_some_and(|attempt| self.attempts.contains_key(&attempt));
+        // `attempts` has `None` for an attempt that already goes to a configured address, and so needs no fallback.
+        if is_taken || self.attempts.get(&lease)?.is_none() || self.in_use().next().is_some() {
             return None;
         }
 
         let address = self.addresses.get(self.next_address)?.clone();
         self.next_address = (self.next_address + 1) % self.addresses.len();
-        // An address that a proxy advertises gets directed dials of its own.
+        // An address that a proxy advertises gets directed attempts of its own.
         if self
             .members
             .values()
@@ -96,12 +95,12 @@ impl Pool {
         Some(address)
     }
 
-    /// Turns a directed dial into one to a configured address, because its fallback has answered first.
+    /// Turns a directed attempt into one to a configured address, because its fallback has answered first.
     ///
-    /// The proxy that was dialled then counts as unreachable. Does nothing for a dial that is not directed.
+    /// The intended proxy then counts as unreachable. Does nothing for an attempt that is not directed.
     #[doc(hidden)]
     pub fn fallback_answered(&mut self, lease: LeaseId) {
-        let proxy = self.dials.get_mut(&lease).and_then(Option::take);
+        let proxy = self.attempts.get_mut(&lease).and_then(Option::take);
         if let Some(known) = proxy.and_then(|proxy| self.members.get_mut(&proxy)) {
             known.is_unreachable = true;
         }
@@ -116,9 +115,9 @@ impl Pool {
             count(self.tracker.claimed_desired()) / count(self.tracker.desired().count().max(1));
         let is_plausible =
             |misses| misses < MISSES_MAX && miss_chance.powi(i32::from(misses)) > MISSES_CHANCE_MIN;
-        // Three conditions: a proxy is connected, so that a dial can miss; no failed dial has ended the discovery by
-        // setting `misses` to `None`; and the agent depends on a load balancer (`search_dials() > 0`).
-        miss_chance > 0.0 && self.misses.is_some_and(is_plausible) && self.search_dials() > 0
+        // Three conditions: a proxy is connected, so that an attempt can miss; no failed attempt has ended the
+        // discovery by setting `misses` to `None`; and the agent depends on a load balancer (`search_attempts() > 0`).
+        miss_chance > 0.0 && self.misses.is_some_and(is_plausible) && self.search_attempts() > 0
     }
 
     /// Sets whether streams wait for a connection, and would end without one. While the pool has no connection, the
@@ -140,28 +139,28 @@ impl Pool {
         lease
     }
 
-    /// Records a dial, and returns its action.
-    pub(super) fn begin_dial(&mut self, lease: LeaseId, whom: DialDestination) -> Action {
+    /// Records an attempt, and returns its action.
+    pub(super) fn begin_attempt(&mut self, lease: LeaseId, whom: AttemptDestination) -> Action {
         let directed = match &whom {
-            DialDestination::Directed { proxy, .. } => Some(proxy.clone()),
-            DialDestination::Configured { .. } => {
+            AttemptDestination::Directed { proxy, .. } => Some(proxy.clone()),
+            AttemptDestination::Configured { .. } => {
                 self.next_address = (self.next_address + 1) % self.addresses.len().max(1);
                 None
             }
         };
-        self.dials.insert(lease, directed);
-        Action::Dial { lease, whom }
+        self.attempts.insert(lease, directed);
+        Action::Connect { lease, whom }
     }
 
-    /// Chooses the destination of the next dial.
-    fn choose_destination(&self, now: Time) -> Option<DialDestination> {
-        if self.dials.len() >= self.limits.parallel_dials_max {
+    /// Chooses the destination of the next attempt.
+    fn choose_destination(&self, now: Time) -> Option<AttemptDestination> {
+        if self.attempts.len() >= self.limits.parallel_attempts_max {
             return None;
         }
 
         let candidates = self.candidates();
         let stand_ins = self.stand_ins();
-        // With `true`, these choose among the proxies whose last dial has failed, and with `false` among the others.
+        // With `true`, these choose among the proxies whose last attempt has failed, and with `false` among the others.
         let best = |is_unreachable| self.best_of(now, &candidates, is_unreachable);
         let stand_in = |is_unreachable| self.best_of(now, &stand_ins, is_unreachable);
 
@@ -170,15 +169,15 @@ impl Pool {
             .until()
             .max(self.duplicates.until());
         let configured = || {
-            // One at a time: two dials through one load balancer may reach the same proxy.
-            let is_in_progress = self.dials.values().any(Option::is_none);
+            // One at a time: two attempts through one load balancer may reach the same proxy.
+            let is_in_progress = self.attempts.values().any(Option::is_none);
             let address = self.addresses.get(self.next_address)?;
-            (!is_in_progress && now >= configured_at).then(|| DialDestination::Configured {
+            (!is_in_progress && now >= configured_at).then(|| AttemptDestination::Configured {
                 address: address.clone(),
             })
         };
 
-        // Proxies that have not failed normally come first. But once `parallel_dials_max` proxies are unreachable, the
+        // Proxies that have not failed normally come first. But once `parallel_attempts_max` proxies are unreachable, the
         // others probably are too, so a configured address comes first.
         let unreachable = candidates
             .iter()
@@ -188,18 +187,18 @@ impl Pool {
         // a stand-in, it therefore comes first.
         let untried = || stand_in(false).or_else(|| best(false));
         let failed = || {
-            // Behind a load balancer, the advertised addresses are probably private. A dial to one would hold its lease
-            // until the timeout, and so keep the discovery from dialling.
+            // Behind a load balancer, the advertised addresses are probably private. An attempt to one would hold its
+            // lease until the timeout, and so hold up the discovery.
             if configured_at <= now + DISCOVERY_WAIT_MAX && self.is_discovering() {
                 return None;
             }
             // Of the best desired proxy and the best stand-in, choose the one whose wait ended first, so that neither
-            // generation keeps the other from being dialled.
-            let until = |destination: &DialDestination| match destination {
-                DialDestination::Directed { proxy, .. } => {
+            // generation keeps the other from being tried.
+            let until = |destination: &AttemptDestination| match destination {
+                AttemptDestination::Directed { proxy, .. } => {
                     self.members.get(proxy).map(|known| known.cooldown.until())
                 }
-                DialDestination::Configured { .. } => None,
+                AttemptDestination::Configured { .. } => None,
             };
             best(true)
                 .into_iter()
@@ -207,7 +206,7 @@ impl Pool {
                 .min_by_key(until)
         };
 
-        if unreachable >= self.limits.parallel_dials_max {
+        if unreachable >= self.limits.parallel_attempts_max {
             configured().or_else(untried).or_else(failed)
         } else {
             untried().or_else(configured).or_else(failed)
@@ -223,20 +222,20 @@ impl Pool {
             .collect()
     }
 
-    /// Whether proxies of older generations may stand in for desired ones, because one of those has failed, or
-    /// none can be dialled directly.
+    /// Whether proxies of older generations may stand in for desired ones, because one of those has failed, or none can
+    /// be reached directly.
     pub(super) fn allows_stand_ins(&self) -> bool {
         let candidates = self.candidates();
         candidates.is_empty() || candidates.iter().any(|(_, known)| known.is_unreachable)
     }
 
-    /// The proxies of older generations that may be dialled for missing connections.
+    /// The proxies of older generations that may be tried for missing connections.
     fn stand_ins(&self) -> Vec<Candidate<'_>> {
-        let dialled = self.dials.values().flatten();
-        let dialled = dialled.filter(|proxy| !self.is_desired(proxy));
+        let attempted = self.attempts.values().flatten();
+        let attempted = attempted.filter(|proxy| !self.is_desired(proxy));
         // No further stand-in is needed if the working connections, of any generation, and the stand-ins that are being
-        // dialled make up the wanted number.
-        if self.serving().count() + dialled.count() >= self.tracker.want()
+        // tried make up the wanted number.
+        if self.serving().count() + attempted.count() >= self.tracker.want()
             || !self.allows_stand_ins()
         {
             return Vec::new();
@@ -253,19 +252,19 @@ impl Pool {
             .collect()
     }
 
-    /// The best of the `candidates` that may be dialled now. `is_unreachable` selects those whose last dial has failed,
-    /// or else the others.
+    /// The best of the `candidates` that may be tried now. `is_unreachable` selects those whose last attempt has
+    /// failed, or else the others.
     fn best_of(
         &self,
         now: Time,
         candidates: &[Candidate<'_>],
         is_unreachable: bool,
-    ) -> Option<DialDestination> {
-        let is_dialled = |name| self.dials.values().flatten().any(|proxy| proxy == name);
+    ) -> Option<AttemptDestination> {
+        let has_attempt = |name| self.attempts.values().flatten().any(|proxy| proxy == name);
         let tier = |name: &NodeName| self.distances.tier(name);
 
         // A tier is a set of about equally distant proxies, and tier 0 is the nearest. If no connection is left, a
-        // whole zone may be lost, and each dial to it would prolong the outage. Tiers with a failed proxy therefore
+        // whole zone may be lost, and each attempt to it would prolong the outage. Tiers with a failed proxy therefore
         // come last.
         let has_no_connection = self.in_use().next().is_none();
         let failed_tiers: BTreeSet<usize> = candidates
@@ -280,12 +279,12 @@ impl Pool {
             .filter(|(name, known)| {
                 known.is_unreachable == is_unreachable
                     && known.cooldown.until() <= now
-                    && !is_dialled(*name)
+                    && !has_attempt(*name)
             })
             .max_by_key(|(name, _)| {
-                // The criteria, the most important first. A proxy whose connection is silent probably will not answer a
-                // dial either. The rank is a hash of both names, which spreads a fleet evenly. The name only breaks
-                // ties.
+                // The criteria, the most important first. A proxy whose connection is silent probably will not answer
+                // an attempt either. The rank is a hash of both names, which spreads a fleet evenly. The name only
+                // breaks ties.
                 (
                     !self.is_silent(name),
                     !failed_tiers.contains(&tier(name)),
@@ -295,21 +294,21 @@ impl Pool {
                     *name,
                 )
             })
-            .map(|(name, known)| DialDestination::Directed {
+            .map(|(name, known)| AttemptDestination::Directed {
                 proxy: (*name).clone(),
                 addresses: known.addresses.clone(),
             })
     }
 
-    /// Delays all dials by `wait`. A wait that has already begun is not extended: repeated losses would
-    /// otherwise keep the agent from dialling.
+    /// Delays all attempts by `wait`. A wait that has already begun is not extended: repeated losses would otherwise
+    /// keep the agent from connecting.
     pub(super) fn pace(&mut self, now: Time, wait: Duration) {
         if self.paced_until <= now {
             self.paced_until = now + wait;
         }
     }
 
-    /// Starts the wait for a proxy after a failed dial.
+    /// Starts the wait for a proxy after a failed attempt.
     pub(super) fn cool_down(&mut self, now: Time, proxy: &NodeName, jitter: &mut dyn JitterSource) {
         let delays = self.failure_delays().at_least_twice(self.spread);
         if let Some(known) = self.members.get_mut(proxy) {
@@ -320,7 +319,7 @@ impl Pool {
     /// Starts the waits after a connection has ended without being released. The network may have been
     /// interrupted, or the proxy may have stopped; in both cases a fleet must not reconnect all at once.
     ///
-    /// This does not mark the proxy as unreachable. After the waits, it is therefore dialled before a load balancer,
+    /// This does not mark the proxy as unreachable. After the waits, it is therefore tried before a load balancer,
     /// which may lead to connected proxies.
     pub(super) fn connection_lost(
         &mut self,
@@ -336,11 +335,11 @@ impl Pool {
         }
 
         if connection.draining && self.in_use().next().is_none() {
-            // The proxy has refused dials during its drain, and may restart now. Resumable streams that have lost their
-            // connection wait for it, so those failures must not delay the next dial.
+            // The proxy has refused connections during its drain, and may restart now. Resumable streams that have lost
+            // their connection wait for it, so those failures must not delay the next attempt.
             self.configured_failures.reset();
         }
-        // The configured addresses must wait too in two cases, or the agent could redial in a tight loop. An unknown
+        // The configured addresses must wait too in two cases, or the agent could reconnect in a tight loop. An unknown
         // proxy has no wait of its own. And an address whose connection has ended before it settled, within a few
         // seconds, may lead to the same proxy again.
         if !is_known || (connection.via_configured_address && !connection.settled) {
@@ -349,9 +348,9 @@ impl Pool {
         self.pace(now, jitter.up_to(self.spread));
     }
 
-    /// Starts the wait for the configured addresses after a failed dial, or after its connection has failed.
+    /// Starts the wait for the configured addresses after a failed attempt, or after its connection has failed.
     ///
-    /// The wait keeps the fleet's dials within the rate that the proxies have requested:
+    /// The wait keeps the fleet's attempts within the rate that the proxies have requested:
     ///
     /// - An agent with a connection waits for a whole spread, and then for the random backoff.
     /// - An agent without one waits only for the random backoff, whose bound is raised to at least twice the spread.
@@ -368,7 +367,7 @@ impl Pool {
         }
     }
 
-    /// Starts the wait for the configured addresses after a dial that reached no additional proxy.
+    /// Starts the wait for the configured addresses after an attempt that reached no additional proxy.
     pub(super) fn configured_duplicate(&mut self, now: Time, jitter: &mut dyn JitterSource) {
         let delays = DelayBounds {
             first: self.limits.duplicate_first,

@@ -1,11 +1,11 @@
 //! Waits after failures: exponential backoff with full jitter.
 //!
 //! An agent's [pool](super) has one [`Cooldown`] for each known proxy, so that the failures of one proxy do not delay
-//! the dials (attempts to connect) to another.
+//! the attempts to connect to another.
 //!
-//! Two more cooldowns apply to the addresses in the agent's config, all together. One follows a failed dial. The other
-//! follows a dial that has reached an already connected proxy, which is normal behind a load balancer, so its waits
-//! have shorter bounds.
+//! Two more cooldowns apply to the addresses in the agent's config, all together. One follows a failed attempt. The
+//! other follows an attempt that has reached an already connected proxy, which is normal behind a load balancer, so its
+//! waits have shorter bounds.
 
 use std::time::Duration;
 
@@ -26,10 +26,11 @@ pub(super) struct DelayBounds {
 }
 
 impl DelayBounds {
-    /// Raises both bounds to at least twice `spread`, the time over which the proxies want a fleet's dials to arrive.
+    /// Raises both bounds to at least twice `spread`, the time over which the proxies want a fleet's attempts to
+    /// arrive.
     ///
-    /// A wait from zero to a bound lasts half the bound on average, so each agent dials twice per bound. With a bound
-    /// of twice the spread, it dials once per spread, which is the rate that the proxies asked for.
+    /// A wait from zero to a bound lasts half the bound on average, so each agent tries twice per bound. With a bound
+    /// of twice the spread, it tries once per spread, which is the rate that the proxies asked for.
     pub(super) fn at_least_twice(self, spread: Duration) -> Self {
         let twice = spread.saturating_mul(2);
         Self {
@@ -57,7 +58,7 @@ impl Cooldown {
         *self = Self::default();
     }
 
-    /// Ends the wait, but keeps the count of failures. The pool calls this when a dial has succeeded. The new
+    /// Ends the wait, but keeps the count of failures. The pool calls this when an attempt has succeeded. The new
     /// connection may close again at once, and the next wait must then be longer.
     pub(super) fn lift(&mut self) {
         self.until = Time::ZERO;

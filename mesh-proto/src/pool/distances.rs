@@ -415,12 +415,12 @@ impl Pool {
         names[near_leading..near + far_leading].rotate_right(far_leading);
     }
 
-    /// Whether the next dial is for the far connection: enough near proxies are connected or being dialled, and no far
+    /// Whether the next attempt is for the far connection: enough near proxies are connected or being tried, and no far
     /// one is.
     pub(super) fn lacks_only_far(&self) -> bool {
         let connected = self.serving().map(|connection| &connection.reached.proxy);
         let (near, far): (Vec<_>, Vec<_>) = connected
-            .chain(self.dials.values().flatten())
+            .chain(self.attempts.values().flatten())
             .filter(|name| self.is_desired(name))
             .partition(|name| self.distances.tier(name) == 0);
         far.is_empty()

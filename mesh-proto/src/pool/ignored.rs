@@ -19,7 +19,7 @@ labels! {
         /// The entry is older than the known one: it is from an earlier start of the proxy, or has an earlier
         /// generation of the same start. An earlier generation is still accepted if the proxy sent the entry itself.
         Stale = "stale",
-        /// An address that cannot be dialled.
+        /// An address to which no client can connect.
         Address = "address",
         /// A time to live outside the limits. The nearest limit applies instead.
         Ttl = "ttl",
@@ -56,7 +56,7 @@ impl IgnoredCounts {
 /// Whether a proxy can listen at this address: the port is not 0, and the IP address is neither
 /// unspecified, multicast nor broadcast.
 #[must_use]
-pub fn can_be_dialled(address: SocketAddr) -> bool {
+pub fn is_connectable(address: SocketAddr) -> bool {
     let ip = address.ip().to_canonical();
     let is_broadcast = match ip {
         std::net::IpAddr::V4(ip) => ip.is_broadcast(),
@@ -68,7 +68,7 @@ pub fn can_be_dialled(address: SocketAddr) -> bool {
 /// Whether an advertised address has the form `host:port`, with a host name or an address of one host.
 pub(super) fn is_address(text: &str) -> bool {
     if let Ok(address) = text.parse() {
-        return can_be_dialled(address);
+        return is_connectable(address);
     }
     let (host, port) = split_port(text);
     host.parse::<HostName>().is_ok() && port.is_some_and(|port| port != 0)

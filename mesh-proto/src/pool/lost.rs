@@ -132,7 +132,7 @@ impl Pool {
     /// Whether all connections were made through configured addresses, and one of those may be a load balancer because
     /// no proxy advertises it.
     fn depends_on_balancer(&self) -> bool {
-        self.search_dials() > 0
+        self.search_attempts() > 0
     }
 
     /// Counts the proxies that answer this agent although a peer reports them as down. In a partition, each side
@@ -200,7 +200,7 @@ impl Pool {
         }
 
         if let Some(member) = found.filter(|member| self.needs_lost(member)) {
-            // Drop the old entry with its backoff: those dials failed while the proxy was out of reach.
+            // Drop the old entry with its backoff: those attempts failed while the proxy was out of reach.
             self.members.remove(&member.name);
             self.apply_alive_member(now, member, &mut IgnoredCounts::default());
         }

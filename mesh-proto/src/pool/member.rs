@@ -8,7 +8,7 @@
 //! - A proxy that is missing from a list stays known until its entry expires.
 //!
 //! The [tracker](crate::tracker) derives the number of wanted connections from the live proxies. Draining and stopped
-//! ones are *retired*: removed from the tracker, so that the pool does not dial (try to connect to) them.
+//! ones are *retired*: removed from the tracker, so that the pool does not try to connect to them.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -33,15 +33,15 @@ pub struct Member {
     pub generation: Generation,
     /// The epoch of its start. Later starts of the same name have higher epochs.
     pub epoch: u64,
-    /// The addresses at which agents can dial it directly; empty if it advertises none.
+    /// The addresses at which agents can connect to it directly; empty if it advertises none.
     pub addresses: Vec<String>,
-    /// Whether it may be dialled.
+    /// Whether it may be tried.
     pub state: MemberState,
     /// How long the entry is valid; `None` is the default.
     pub ttl: Option<Duration>,
 }
 
-/// Whether a member may be dialled.
+/// Whether a member may be tried.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MemberState {
     /// It is serving.
@@ -62,11 +62,11 @@ pub(super) struct KnownProxy {
     pub(super) addresses: Vec<String>,
     pub(super) expiry: Time,
     pub(super) state: MemberState,
-    /// The wait before the next dial to it, after failures.
+    /// The wait before the next attempt to it, after failures.
     pub(super) cooldown: Cooldown,
     /// The earliest time at which a reported restart or return of the proxy may reset `cooldown` again.
     pub(super) next_reset_at: Time,
-    /// Whether the last dial to one of its advertised addresses failed.
+    /// Whether the last attempt to one of its advertised addresses failed.
     pub(super) is_unreachable: bool,
 }
 
@@ -114,9 +114,9 @@ impl Pool {
             }
         }
 
-        // A change of the mesh reaches all agents at the same time, and they must not all dial the new proxy at once.
-        // So each agent waits for its own fraction of `spread`, a duration that the proxies announce. The lists of the
-        // first few seconds are exempt, because they are new only to this agent.
+        // A change of the mesh reaches all agents at the same time, and they must not all connect to the new proxy at
+        // once. So each agent waits for its own fraction of `spread`, a duration that the proxies announce. The lists
+        // of the first few seconds are exempt, because they are new only to this agent.
         let is_initial_list = self
             .first_members_at
             .is_some_and(|first| now < first + self.limits.settle);
@@ -129,7 +129,7 @@ impl Pool {
         ignored
     }
 
-    /// Applies one entry. Returns whether a dial is needed: to this proxy, or for its replacement.
+    /// Applies one entry. Returns whether an attempt is needed: to this proxy, or for its replacement.
     fn apply_member(
         &mut self,
         now: Time,
@@ -239,7 +239,7 @@ impl Pool {
             // The proxy has restarted, or has returned at other addresses, so its earlier failures no longer apply. New
             // addresses alone are not enough, because two proxies may permanently report different ones.
             // `next_reset_at` limits the rate of resets: a proxy that keeps reporting restarts could otherwise control
-            // how often this one is dialled.
+            // how often this one is tried.
             known.cooldown.reset();
             known.is_unreachable = false;
             known.next_reset_at = now + reset_interval;
@@ -258,8 +258,8 @@ impl Pool {
         is_changed && !self.is_connected(&member.name)
     }
 
-    /// Marks a proxy as alive because it has just answered a dial, even if other proxies have reported it as gone. This
-    /// avoids an unnecessary dial before its own list arrives. `members_max` does not apply, because the proxy
+    /// Marks a proxy as alive because it has just answered an attempt, even if other proxies have reported it as gone.
+    /// This avoids an unnecessary attempt before its own list arrives. `members_max` does not apply, because the proxy
     /// certainly exists.
     ///
     /// Returns `true` if the proxy is known to be draining. It then stays retired.
@@ -315,7 +315,7 @@ impl Pool {
         self.tracker.track(now, [sighting]);
     }
 
-    /// Excludes a proxy from further dials. Its connection stays open, and still counts as the one to that proxy.
+    /// Excludes a proxy from further attempts. Its connection stays open, and still counts as the one to that proxy.
     pub(super) fn retire(&mut self, now: Time, name: &NodeName, state: MemberState) {
         self.tracker.retire(name.as_str());
         if state == MemberState::Draining {

@@ -1,22 +1,22 @@
-//! Handles the driver's reports to the [pool](super): a *dial* (an attempt to connect to a proxy) was answered, a dial
-//! has failed, or a connection has ended.
+//! Handles the driver's reports to the [pool](super): a connection attempt was answered or has failed, or a connection
+//! has ended.
 //!
-//! Each outcome updates the [tracker](crate::tracker). There, a *lease* identifies a dial and then its connection. A
-//! lease *claims* a proxy while it is the one connection to that proxy. A proxy is *desired* if it is alive and of the
-//! newest generation (rollout).
+//! Each outcome updates the [tracker](crate::tracker). There, a *lease* identifies an attempt and then its connection.
+//! A lease *claims* a proxy while it is the one connection to that proxy. A proxy is *desired* if it is alive and of
+//! the newest generation (rollout).
 //!
-//! Each outcome also starts or ends a backoff. Which one depends on the kind of the dial:
+//! Each outcome also starts or ends a backoff. Which one depends on the kind of the attempt:
 //!
-//! | dial | value in `Pool::dials` | backoff |
+//! | attempt | value in `Pool::attempts` | backoff |
 //! |---|---|---|
 //! | *directed* to one proxy | the proxy's name | the cooldown of that proxy |
 //! | to a configured address | `None` | `configured_failures` after a failure, `duplicates` after a duplicate |
 //!
-//! A configured address is often a load balancer, and may lead to any proxy. A dial to it is a *duplicate* if it
+//! A configured address is often a load balancer, and may lead to any proxy. An attempt to it is a *duplicate* if it
 //! reaches a proxy that is already connected or is not needed.
 //!
-//! Either kind of dial can belong to a [move](super::rebalance): one extra dial, to replace a working connection by one
-//! to a proxy that this agent ranks higher.
+//! Either kind of attempt can belong to a [move](super::rebalance): one extra attempt, to replace a working connection
+//! by one to a proxy that this agent ranks higher.
 
 use std::time::Duration;
 
@@ -26,10 +26,10 @@ use crate::tracker::LeaseId;
 use super::{JitterSource, Pool, PooledConnection, ReachedProxy, Verdict};
 
 impl Pool {
-    /// Handles the answer of the proxy `reached` to a dial, and returns whether to keep the connection.
+    /// Handles the answer of the proxy `reached` to an attempt, and returns whether to keep the connection.
     ///
-    /// It is not kept if the dial is unknown, or if the proxy is already connected, is not needed, or is not one that
-    /// the dial [accepts](Pool::accepts).
+    /// It is not kept if the attempt is unknown, or if the proxy is already connected, is not needed, or is not one
+    /// that the attempt [accepts](Pool::accepts).
     pub fn connected(
         &mut self,
         now: Time,
@@ -37,7 +37,7 @@ impl Pool {
         reached: ReachedProxy,
         jitter: &mut dyn JitterSource,
     ) -> Verdict {
-        let Some(dialled_proxy) = self.dials.remove(&lease) else {
+        let Some(intended_proxy) = self.attempts.remove(&lease) else {
             return Verdict::Duplicate;
         };
 
@@ -52,7 +52,7 @@ impl Pool {
             reached,
             since: now,
             rtt: Duration::ZERO,
-            via_configured_address: dialled_proxy.is_none(),
+            via_configured_address: intended_proxy.is_none(),
             settled: false,
             released: false,
             is_replaced: false,
@@ -68,13 +68,13 @@ impl Pool {
         if !is_claimed || self.is_superfluous(lease) {
             self.tracker.release(lease);
             self.connections.remove(&lease);
-            match dialled_proxy {
-                // The proxy that was dialled is still not connected, and would otherwise be dialled again at once.
-                Some(dialled) if !self.is_connected(&dialled) => {
-                    self.cool_down(now, &dialled, jitter);
+            match intended_proxy {
+                // The intended proxy is still not connected, and would otherwise be tried again at once.
+                Some(intended) if !self.is_connected(&intended) => {
+                    self.cool_down(now, &intended, jitter);
                 }
                 None if !is_move => self.configured_duplicate(now, jitter),
-                // A connected proxy is not dialled again, and a move has waits of its own.
+                // A connected proxy is not tried again, and a move has waits of its own.
                 Some(_) | None => {}
             }
             if is_move {
@@ -91,12 +91,12 @@ impl Pool {
         if let Some(known) = self.members.get_mut(&proxy) {
             // `lift` ends the wait, but keeps the count of failures until the connection has lasted a few seconds.
             known.cooldown.lift();
-            // Only a directed dial shows that the advertised addresses work.
-            known.is_unreachable &= dialled_proxy.is_none();
+            // Only a directed attempt shows that the advertised addresses work.
+            known.is_unreachable &= intended_proxy.is_none();
         }
-        match dialled_proxy {
-            // Another proxy has answered at the address of the one that was dialled.
-            Some(dialled) if dialled != proxy => self.cool_down(now, &dialled, jitter),
+        match intended_proxy {
+            // Another proxy has answered at the address of the intended one.
+            Some(intended) if intended != proxy => self.cool_down(now, &intended, jitter),
             Some(_) => {}
             None => {
                 self.configured_failures.lift();
@@ -106,8 +106,8 @@ impl Pool {
                     self.duplicates.reset();
                     self.misses = Some(0);
                     if has_other_connections {
-                        // The agent is reachable already, so its next dial there can wait for the *spread*, the time
-                        // over which the proxies want a fleet's dials to arrive. This dial was no duplicate:
+                        // The agent is reachable already, so its next attempt there can wait for the *spread*, the time
+                        // over which the proxies want a fleet's attempts to arrive. This attempt was no duplicate:
                         // `duplicates` only serves as the timer.
                         self.duplicates.wait_until(now + self.spread);
                     }
@@ -122,7 +122,7 @@ impl Pool {
         Verdict::Keep
     }
 
-    /// Handles a failed dial.
+    /// Handles a failed attempt.
     pub fn failed(&mut self, now: Time, lease: LeaseId, jitter: &mut dyn JitterSource) {
         self.ended(now, lease, jitter);
     }
@@ -132,7 +132,7 @@ impl Pool {
         self.ended(now, lease, jitter);
     }
 
-    /// Handles the end of a dial or of a connection.
+    /// Handles the end of an attempt or of a connection.
     ///
     /// The state of the lease shows which one it was, so that a driver that confuses them because of a race neither
     /// leaks a lease nor skips a wait.
@@ -142,16 +142,16 @@ impl Pool {
         let was_claimed = self.tracker.claimed_by(lease).is_some();
         self.tracker.release(lease);
 
-        match self.dials.remove(&lease) {
-            // A directed dial has failed.
+        match self.attempts.remove(&lease) {
+            // A directed attempt has failed.
             Some(Some(proxy)) => {
                 if let Some(known) = self.members.get_mut(&proxy) {
                     known.is_unreachable = true;
                 }
                 self.cool_down(now, &proxy, jitter);
             }
-            // A dial to a configured address has failed. A move starts no backoff here, because that would also delay
-            // the dials that replace a lost connection.
+            // An attempt to a configured address has failed. A move starts no backoff here, because that would also
+            // delay the attempts that replace a lost connection.
             Some(None) if !self.is_move(lease) => self.configured_failed(now, jitter),
             Some(None) | None => {}
         }

@@ -92,9 +92,9 @@ impl Pool {
         let addresses = self.members.get(&proxy)?.addresses.clone();
         self.probing.is_running = true;
         // A failed probe suggests that the advertised addresses are private. If the agent reaches its proxies through a
-        // load balancer (`search_dials() > 0`), the next probe therefore tries a configured address too.
+        // load balancer (`search_attempts() > 0`), the next probe therefore tries a configured address too.
         let fallback = self.addresses.get(self.next_address).cloned();
-        let fallback = fallback.filter(|_| self.probing.failures > 0 && self.search_dials() > 0);
+        let fallback = fallback.filter(|_| self.probing.failures > 0 && self.search_attempts() > 0);
         Some(Probe {
             proxy,
             addresses,

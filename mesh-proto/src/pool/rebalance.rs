@@ -5,8 +5,8 @@
 //! one is a *better* proxy.
 //!
 //! A *move* replaces a connection with one to a better proxy. For example, the ranking is A, B, C, and an agent that
-//! wants two connections has A and C. It dials (connects to) B as a third. When that connection has been open for a few
-//! seconds (has *settled*), it [releases](super::release) C.
+//! wants two connections has A and C. It connects to B as a third. When that connection has been open for a few seconds
+//! (has *settled*), it [releases](super::release) C.
 //!
 //! A move begins when all of this is true:
 //!
@@ -18,11 +18,12 @@
 //!   all at once.
 //! - No [probe](super::probe) of an unknown distance is pending, unless the last one has failed.
 //!
-//! A move first dials the addresses that the better proxy advertises. If these fail, and the agent has reached all its
-//! proxies through a load balancer, it *searches*: it dials the balancer again and again until it reaches that proxy.
+//! A move first tries the addresses that the better proxy advertises. If these fail, and the agent has reached all its
+//! proxies through a load balancer, it *searches*: it connects to the balancer again and again until it reaches that
+//! proxy.
 //!
 //! Only *desired* proxies are ranked: the live ones of the newest generation. The *spread* is a duration, announced by
-//! the proxies, over which the agents of a fleet distribute their dials.
+//! the proxies, over which the agents of a fleet distribute their connection attempts.
 //!
 //! Each poll of the [pool](super) calls [`Pool::update_moves`], and [`Pool::poll_move`] if it has no other action.
 
@@ -34,7 +35,7 @@ use crate::name::{Generation, NodeName};
 use crate::time::Time;
 use crate::tracker::LeaseId;
 
-use super::{Action, DialDestination, Pool, rendezvous};
+use super::{Action, AttemptDestination, Pool, rendezvous};
 
 /// The hold times, indexed by the number of setbacks. One setback is an ordinary restart, and so does not extend the
 /// time.
@@ -57,14 +58,14 @@ const STABLE_WAIT_MAX: Duration = Duration::from_secs(120);
 /// The bound of an agent's own delay, unless the announced spread is longer.
 const DELAY_BOUND_MIN: Duration = Duration::from_secs(15);
 
-/// The dials of a search for each desired proxy. With a balancer that chooses at random, 5 % of the searches then miss
-/// the proxy.
-const SEARCH_DIALS_PER_PROXY: usize = 3;
+/// The attempts of a search for each desired proxy. With a balancer that chooses at random, 5 % of the searches then
+/// miss the proxy.
+const SEARCH_ATTEMPTS_PER_PROXY: usize = 3;
 
-/// The most dials of a search.
-const SEARCH_DIALS_MAX: usize = 64;
+/// The most attempts of a search.
+const SEARCH_ATTEMPTS_MAX: usize = 64;
 
-/// The time between the dials of a search, unless the announced spread is longer.
+/// The time between the attempts of a search, unless the announced spread is longer.
 const SEARCH_INTERVAL_MIN: Duration = Duration::from_secs(1);
 
 /// No move begins while this many released connections still have streams.
@@ -103,8 +104,8 @@ enum Step {
     /// No move is in progress.
     #[default]
     Idle,
-    /// The dial with this lease is in progress.
-    Dialling(LeaseId, Move),
+    /// The attempt with this lease is in progress.
+    Connecting(LeaseId, Move),
     /// A search continues at this time.
     Waiting(Time, Move),
     /// The new connection is open, and the lowest-ranked one is not released yet.
@@ -116,8 +117,8 @@ enum Step {
 struct Move {
     /// The proxies that it accepts.
     to: Vec<NodeName>,
-    /// How many more times it may dial the load balancer, that is, a configured address.
-    search_dials: usize,
+    /// How many more times it may try the load balancer, that is, a configured address.
+    search_attempts: usize,
 }
 
 impl Pool {
@@ -137,14 +138,14 @@ impl Pool {
             .is_some_and(|state| !state.is_paused)
     }
 
-    /// Whether the dial of `lease` may connect to `proxy`. If not, the driver should report it as failed before the
+    /// Whether the attempt of `lease` may connect to `proxy`. If not, the driver should report it as failed before the
     /// proxy registers the agent and begins to open streams.
     ///
-    /// Only the dial of a move rejects proxies: those that it is not looking for, unless a connection is missing.
+    /// Only the attempt of a move rejects proxies: those that it is not looking for, unless a connection is missing.
     #[must_use]
     pub fn accepts(&self, lease: LeaseId, proxy: &NodeName) -> bool {
         match self.step() {
-            Some(Step::Dialling(dial, wanted)) if *dial == lease => {
+            Some(Step::Connecting(attempt, wanted)) if *attempt == lease => {
                 wanted.to.contains(proxy) || self.tracker.claimed_desired() < self.tracker.want()
             }
             _ => true,
@@ -161,22 +162,22 @@ impl Pool {
         Some(std::mem::replace(&mut state.step, step))
     }
 
-    /// The lease of the dial of a move, while that dial is in progress.
-    pub(super) fn dial_of_move(&self) -> Option<LeaseId> {
+    /// The lease of the attempt of a move, while that attempt is in progress.
+    pub(super) fn attempt_of_move(&self) -> Option<LeaseId> {
         match self.step()? {
-            Step::Dialling(lease, _) => Some(*lease),
+            Step::Connecting(lease, _) => Some(*lease),
             Step::Idle | Step::Waiting(..) | Step::Settling => None,
         }
     }
 
-    /// Whether the dial of a move is in progress.
-    pub(super) fn is_dialling_for_move(&self) -> bool {
-        self.dial_of_move().is_some()
+    /// Whether the attempt of a move is in progress.
+    pub(super) fn is_connecting_for_move(&self) -> bool {
+        self.attempt_of_move().is_some()
     }
 
-    /// Whether `lease` belongs to the dial of a move.
+    /// Whether `lease` belongs to the attempt of a move.
     pub(super) fn is_move(&self, lease: LeaseId) -> bool {
-        self.dial_of_move() == Some(lease)
+        self.attempt_of_move() == Some(lease)
     }
 
     /// Whether a move has opened its connection, and waits for the release of another one.
@@ -186,17 +187,17 @@ impl Pool {
 
     /// Handles the connection of a move.
     pub(super) fn move_connected(&mut self) {
-        debug_assert!(self.is_dialling_for_move());
+        debug_assert!(self.is_connecting_for_move());
         self.replace_step(Step::Settling);
     }
 
-    /// Handles the failure of the dial of a move. The move continues as a search if it has dials left. Otherwise it
-    /// ends, with a setback for each proxy that it was looking for.
+    /// Handles the failure of the attempt of a move. The move continues as a search if it has attempts left. Otherwise
+    /// it ends, with a setback for each proxy that it was looking for.
     pub(super) fn move_failed(&mut self, now: Time) {
-        let Some(Step::Dialling(_, failed)) = self.replace_step(Step::Idle) else {
+        let Some(Step::Connecting(_, failed)) = self.replace_step(Step::Idle) else {
             return;
         };
-        if failed.search_dials > 0 {
+        if failed.search_attempts > 0 {
             let next = now + self.spread.max(SEARCH_INTERVAL_MIN);
             self.replace_step(Step::Waiting(next, failed));
             return;
@@ -332,12 +333,12 @@ impl Pool {
         better.filter_map(|name| self.move_time(name)).chain(search)
     }
 
-    /// The next dial of a move.
+    /// The next attempt of a move.
     pub(super) fn poll_move(&mut self, now: Time) -> Option<Action> {
         let is_due = match self.step()? {
             Step::Idle => !self.probing.delays_moves() && self.move_times().any(|time| time <= now),
             Step::Waiting(next, _) => *next <= now,
-            Step::Dialling(..) | Step::Settling => false,
+            Step::Connecting(..) | Step::Settling => false,
         };
         if !is_due || !self.is_at_rest(now) {
             return None;
@@ -345,21 +346,21 @@ impl Pool {
 
         // The step is `Idle` from here on, so a search ends if one of the following `?` returns.
         let (destination, next) = match self.replace_step(Step::Idle)? {
-            Step::Waiting(_, earlier) => self.search(now, earlier.search_dials)?,
-            Step::Idle | Step::Dialling(..) | Step::Settling => self.begin_move(now)?,
+            Step::Waiting(_, earlier) => self.search(now, earlier.search_attempts)?,
+            Step::Idle | Step::Connecting(..) | Step::Settling => self.begin_move(now)?,
         };
         let lease = self.acquire_one_more(now)?;
-        self.replace_step(Step::Dialling(lease, next));
-        Some(self.begin_dial(lease, destination))
+        self.replace_step(Step::Connecting(lease, next));
+        Some(self.begin_attempt(lease, destination))
     }
 
     /// Whether the pool has exactly the wanted connections, and nothing else is changing them.
     ///
-    /// No wait or dial may be in progress, all connections in use must be settled and not draining, and fewer than
+    /// No wait or attempt may be in progress, all connections in use must be settled and not draining, and fewer than
     /// [`RELEASED_MAX`] released ones may still be open.
     pub(super) fn is_at_rest(&self, now: Time) -> bool {
         now >= self.paced_until
-            && self.dials.is_empty()
+            && self.attempts.is_empty()
             && self.tracker.claimed_desired() == self.tracker.want()
             && self.connections.len() - self.in_use().count() < RELEASED_MAX
             && self
@@ -382,39 +383,45 @@ impl Pool {
             .collect()
     }
 
-    /// The first dial of a move: to the advertised addresses of the best destination, or a search if it has none.
-    fn begin_move(&self, now: Time) -> Option<(DialDestination, Move)> {
-        let search_dials = self.search_dials();
+    /// The first attempt of a move: to the advertised addresses of the best destination, or a search if it has none.
+    fn begin_move(&self, now: Time) -> Option<(AttemptDestination, Move)> {
+        let search_attempts = self.search_attempts();
         let addresses = |name: &NodeName| {
             let addresses = &self.members.get(name)?.addresses;
             (!addresses.is_empty()).then(|| addresses.clone())
         };
-        let is_usable = |name: &NodeName| search_dials > 0 || addresses(name).is_some();
+        let is_usable = |name: &NodeName| search_attempts > 0 || addresses(name).is_some();
         let proxy = self.destinations(now, is_usable).into_iter().next()?;
         let Some(addresses) = addresses(&proxy) else {
-            return self.search(now, search_dials);
+            return self.search(now, search_attempts);
         };
         let to = vec![proxy.clone()];
-        let destination = DialDestination::Directed { proxy, addresses };
-        Some((destination, Move { to, search_dials }))
+        let destination = AttemptDestination::Directed { proxy, addresses };
+        Some((
+            destination,
+            Move {
+                to,
+                search_attempts,
+            },
+        ))
     }
 
-    /// The next of the remaining `dials` of a search, which accepts any proxy to which a move is due. `None` if no
-    /// dial, no configured address or no such proxy is left.
-    fn search(&self, now: Time, dials: usize) -> Option<(DialDestination, Move)> {
+    /// The next of the remaining `attempts` of a search, which accepts any proxy to which a move is due. `None` if no
+    /// attempt, no configured address or no such proxy is left.
+    fn search(&self, now: Time, attempts: usize) -> Option<(AttemptDestination, Move)> {
         let address = self.addresses.get(self.next_address)?.clone();
         let next = Move {
             to: self.destinations(now, |_| true),
-            search_dials: dials.checked_sub(1)?,
+            search_attempts: attempts.checked_sub(1)?,
         };
-        (!next.to.is_empty()).then_some((DialDestination::Configured { address }, next))
+        (!next.to.is_empty()).then_some((AttemptDestination::Configured { address }, next))
     }
 
-    /// How many dials a search may make. A result above zero also shows that the agent depends on a load balancer.
+    /// How many attempts a search may make. A result above zero also shows that the agent depends on a load balancer.
     ///
-    /// It is zero if a connection was made by dialling a proxy directly, or if each configured address is one that a
-    /// proxy advertises, and so is no load balancer.
-    pub(super) fn search_dials(&self) -> usize {
+    /// It is zero if a connection was made directly to a proxy, or if each configured address is one that a proxy
+    /// advertises, and so is no load balancer.
+    pub(super) fn search_attempts(&self) -> usize {
         let is_advertised = |address| {
             let mut members = self.members.values();
             members.any(|known| known.addresses.contains(address))
@@ -425,6 +432,6 @@ impl Pool {
         {
             return 0;
         }
-        (self.tracker.desired().count() * SEARCH_DIALS_PER_PROXY).min(SEARCH_DIALS_MAX)
+        (self.tracker.desired().count() * SEARCH_ATTEMPTS_PER_PROXY).min(SEARCH_ATTEMPTS_MAX)
     }
 }

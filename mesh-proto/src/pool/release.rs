@@ -57,8 +57,8 @@ impl Pool {
             self.record_setback(now, &reached.proxy, reached.generation);
         }
 
-        // Only connections in use claim a proxy. If this proxy is wanted again while the last streams end,
-        // the pool dials it again.
+        // Only connections in use claim a proxy. If this proxy is wanted again while the last streams end, the pool
+        // connects to it again.
         self.tracker.release(lease);
         if why == ReleaseReason::Surplus && !self.has_moved() {
             // Restart the wait in `find_surplus`, so that surplus connections close one at a time: the remaining ones
@@ -109,7 +109,7 @@ impl Pool {
 
     /// Finds a connection to a draining proxy, once the wanted number of other connections have settled.
     ///
-    /// Normally only connections to desired proxies count. If a desired proxy has failed, or none can be dialled
+    /// Normally only connections to desired proxies count. If a desired proxy has failed, or none can be reached
     /// directly, connections to live proxies of older generations count too. Those proxies are the *stand-ins*.
     fn find_drained(&self) -> Option<(LeaseId, ReleaseReason)> {
         let (lease, _) = self.in_use().find(|(_, connection)| connection.draining)?;

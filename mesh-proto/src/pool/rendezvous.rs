@@ -31,7 +31,7 @@ pub fn sticky_score(client: IpAddr, agent: &NodeName) -> u64 {
     hash(client.octets().into_iter().chain(agent.as_str().bytes()))
 }
 
-/// The index of the first of `count` addresses that `agent` dials; 0 if there are none.
+/// The index of the first of `count` addresses that `agent` tries; 0 if there are none.
 pub(super) fn first(agent: &NodeName, count: usize) -> usize {
     let Some(count) = u64::try_from(count).ok().filter(|count| *count > 0) else {
         return 0;

@@ -5,13 +5,12 @@
 //!
 //! A failed proxy silences all its agents at once, and they must not all reconnect at once. The proxies therefore
 //! announce a *spread*: with a spread of 10 s, each agent waits a random time of up to 10 s. It does so by setting
-//! `paced_until`, before which the pool starts no dial.
+//! `paced_until`, before which the pool starts no connection attempt.
 //!
 //! | term | meaning |
 //! |---|---|
-//! | *dial* | an attempt to connect to a proxy |
-//! | *lease* | identifies a dial, and then its connection |
-//! | *claim* | marks a connection as the one connection to its proxy, so that the pool dials no second one |
+//! | *lease* | identifies an attempt, and then its connection |
+//! | *claim* | marks a connection as the one connection to its proxy, so that the pool opens no second one |
 //! | *fleet* | all agents of the cluster |
 
 use std::time::Duration;
@@ -21,13 +20,13 @@ use crate::name::NodeName;
 use crate::time::Time;
 use crate::tracker::LeaseId;
 
-/// The longest pause before an agent dials a proxy that has restarted. A proxy's rate of reconnects is counted over
-/// this time, so a longer pause would not lower it.
+/// The longest pause before an agent connects to a proxy that has restarted. A proxy's rate of reconnects is counted
+/// over this time, so a longer pause would not lower it.
 const RETURN_PAUSE_MAX: Duration = Duration::from_secs(1);
 
 impl Pool {
     /// Handles a connection that has become [silent](crate::silence). It gives up its claim on its proxy, so that a
-    /// replacement is dialled. Does nothing if the connection has no claim.
+    /// replacement is opened. Does nothing if the connection has no claim.
     pub fn silent(&mut self, now: Time, lease: LeaseId, jitter: &mut dyn JitterSource) {
         self.mark_settled(now);
         if self.tracker.claimed_by(lease).is_none() {
@@ -43,14 +42,14 @@ impl Pool {
             // a failure, and the waits grow.
             self.connection_lost(now, &connection, jitter);
         } else if self.in_use().next().is_none() {
-            // No connection is left, so the agent must dial soon. `pace` would keep a wait that is already running,
+            // No connection is left, so the agent must connect soon. `pace` would keep a wait that is already running,
             // which may be longer.
             self.paced_until = now + jitter.up_to(self.spread);
         } else if self.tracker.want() < self.tracker.desired().count() {
             // There are more proxies than wanted connections, so another proxy can replace this one.
             self.pace(now, jitter.up_to(self.spread));
         } else {
-            // No other proxy can replace this one. Dials to it retransmit their packets, and would arrive together
+            // No other proxy can replace this one. Attempts to it retransmit their packets, and would arrive together
             // when it returns, so they get twice the spread.
             self.pace(now, jitter.up_to(self.spread.saturating_mul(2)));
         }
@@ -73,10 +72,10 @@ impl Pool {
     }
 
     /// Handles the stateless reset of a silent connection, which shows that its proxy has started again. Returns the
-    /// dials that the driver must abandon.
+    /// attempts that the driver must abandon.
     ///
-    /// The whole fleet learns this at once. The dials that it began during the outage would all retransmit their
-    /// packets in the next seconds, so each agent abandons them, and dials anew within one spread.
+    /// The whole fleet learns this at once. The attempts that it began during the outage would all retransmit their
+    /// packets in the next seconds, so each agent abandons them, and tries anew within one spread.
     pub fn reset_by_proxy(
         &mut self,
         now: Time,
@@ -89,30 +88,33 @@ impl Pool {
 
         let has_no_connection = self.in_use().next().is_none();
         if connection.draining && has_no_connection {
-            // The proxy has refused dials during its drain. Those failures say nothing about its new start.
+            // The proxy has refused connections during its drain. Those failures say nothing about its new start.
             self.configured_failures.reset();
         }
-        // Abandoning the dials costs time, so they are kept if the agent is in a hurry: streams wait for a connection
-        // (`is_urgent`) and there is none, or a connected proxy is about to stop.
+        // Abandoning the attempts costs time, so they are kept if the agent is in a hurry: streams wait for a
+        // connection (`is_urgent`) and there is none, or a connected proxy is about to stop.
         if (self.is_urgent && has_no_connection) || self.in_use().any(|(_, other)| other.draining) {
             return Vec::new();
         }
 
         let proxy = &connection.reached.proxy;
-        // Abandon the dials that may reach this proxy: those to the proxy itself, and those to a configured address
-        // (`to` is `None`), at which any proxy may answer. A dial that only rebalances the pool (`is_move`) is kept.
+        // Abandon the attempts that may reach this proxy: those to the proxy itself, and those to a configured address
+        // (`to` is `None`), at which any proxy may answer. An attempt that only rebalances the pool (`is_move`) is
+        // kept.
         let abandoned: Vec<LeaseId> = self
-            .dials
+            .attempts
             .iter()
-            .filter(|(dial, to)| !self.is_move(**dial) && to.as_ref().is_none_or(|to| to == proxy))
-            .map(|(dial, _)| *dial)
+            .filter(|(attempt, to)| {
+                !self.is_move(**attempt) && to.as_ref().is_none_or(|to| to == proxy)
+            })
+            .map(|(attempt, _)| *attempt)
             .collect();
-        for dial in &abandoned {
-            self.dials.remove(dial);
-            self.tracker.release(*dial);
+        for attempt in &abandoned {
+            self.attempts.remove(attempt);
+            self.tracker.release(*attempt);
         }
 
-        // Some dials of the fleet have reached the proxy before their agents received the reset. They have used up
+        // Some attempts of the fleet have reached the proxy before their agents received the reset. They have used up
         // the proxy's rate of new connections, so all agents pause first.
         let pause = (self.spread / 4).min(RETURN_PAUSE_MAX);
         self.paced_until = now + pause + jitter.up_to(self.spread);

@@ -89,8 +89,8 @@ fn poll(pool: &mut Pool, now: Time) -> Vec<Action> {
     actions
 }
 
-/// Returns the proxies to dial; `None` is a configured address.
-fn dials(pool: &mut Pool, now: Time) -> Vec<(LeaseId, Option<usize>)> {
+/// Returns the proxies to try; `None` is a configured address.
+fn attempts(pool: &mut Pool, now: Time) -> Vec<(LeaseId, Option<usize>)> {
     let index = |proxy: NodeName| {
         proxy
             .as_str()
@@ -99,26 +99,29 @@ fn dials(pool: &mut Pool, now: Time) -> Vec<(LeaseId, Option<usize>)> {
             .parse()
             .unwrap()
     };
-    let mut dials: Vec<_> = poll(pool, now)
+    let mut attempts: Vec<_> = poll(pool, now)
         .into_iter()
         .map(|action| match action {
-            Action::Dial {
+            Action::Connect {
                 lease,
-                whom: DialDestination::Configured { .. },
+                whom: AttemptDestination::Configured { .. },
             } => (lease, None),
-            Action::Dial {
+            Action::Connect {
                 lease,
-                whom: DialDestination::Directed { proxy, .. },
+                whom: AttemptDestination::Directed { proxy, .. },
             } => (lease, Some(index(proxy))),
-            Action::LetGo { .. } => panic!("not a dial: {action:?}"),
+            Action::LetGo { .. } => panic!("not an attempt: {action:?}"),
         })
         .collect();
-    dials.sort_by_key(|(_, whom)| *whom);
-    dials
+    attempts.sort_by_key(|(_, whom)| *whom);
+    attempts
 }
 
 fn whom(pool: &mut Pool, now: Time) -> Vec<Option<usize>> {
-    dials(pool, now).into_iter().map(|(_, whom)| whom).collect()
+    attempts(pool, now)
+        .into_iter()
+        .map(|(_, whom)| whom)
+        .collect()
 }
 
 fn keep(pool: &mut Pool, now: Time, lease: LeaseId, reached: ReachedProxy) {
@@ -131,12 +134,12 @@ fn keep(pool: &mut Pool, now: Time, lease: LeaseId, reached: ReachedProxy) {
 /// A pool that is connected to the first `held` of `known` proxies.
 fn connected(count: Option<u32>, held: usize, known: usize) -> (Pool, Vec<LeaseId>) {
     let mut pool = pool(count);
-    let (first, _) = dials(&mut pool, at(0))[0];
+    let (first, _) = attempts(&mut pool, at(0))[0];
     keep(&mut pool, at(0), first, reached(0));
     let mut leases = vec![first];
     for index in 1..held {
         pool.members(at(0), Some(first), (0..=index).map(member).collect());
-        let (lease, whom) = dials(&mut pool, at(0))[0];
+        let (lease, whom) = attempts(&mut pool, at(0))[0];
         assert_eq!(whom, Some(index));
         keep(&mut pool, at(0), lease, reached(index));
         leases.push(lease);
@@ -145,19 +148,19 @@ fn connected(count: Option<u32>, held: usize, known: usize) -> (Pool, Vec<LeaseI
     (pool, leases)
 }
 
-/// Returns when and under which lease the pool dials next without other input.
-fn next_dial(pool: &mut Pool, mut now: Time) -> (Time, LeaseId) {
+/// Returns when and under which lease the pool starts its next attempt without other input.
+fn next_attempt(pool: &mut Pool, mut now: Time) -> (Time, LeaseId) {
     for _ in 0..100 {
-        if let Some((lease, _)) = dials(pool, now).first() {
+        if let Some((lease, _)) = attempts(pool, now).first() {
             return (now, *lease);
         }
         now = pool.next_wake(now).unwrap();
     }
-    panic!("never dials again: {pool:?}");
+    panic!("never tries again: {pool:?}");
 }
 
 #[test]
-fn one_dial_is_made_until_the_list_of_members_arrives() {
+fn one_attempt_is_made_until_the_list_of_members_arrives() {
     let mut pool = pool(None);
     assert_eq!(
         pool.counts(at(0)),
@@ -166,12 +169,12 @@ fn one_dial_is_made_until_the_list_of_members_arrives() {
             ..Counts::default()
         }
     );
-    let first = dials(&mut pool, at(0));
+    let first = attempts(&mut pool, at(0));
     assert_eq!(first.len(), 1);
     assert_eq!(first[0].1, None);
     assert_eq!(whom(&mut pool, at(5)), []);
     keep(&mut pool, at(5), first[0].0, reached(0));
-    assert_eq!(whom(&mut pool, at(5)), [], "a speculative dial");
+    assert_eq!(whom(&mut pool, at(5)), [], "a speculative attempt");
     let counts = Counts {
         desired: 1,
         connected: 1,
@@ -190,41 +193,41 @@ fn one_dial_is_made_until_the_list_of_members_arrives() {
 }
 
 #[test]
-fn concurrent_dials_are_bounded() {
+fn concurrent_attempts_are_bounded() {
     let (mut pool, _) = connected(None, 1, 20);
-    let in_progress = dials(&mut pool, at(0));
+    let in_progress = attempts(&mut pool, at(0));
     assert_eq!(in_progress.len(), 4);
     pool.failed(at(1), in_progress[0].0, &mut Longest);
-    assert_eq!(dials(&mut pool, at(1)).len(), 1);
+    assert_eq!(attempts(&mut pool, at(1)).len(), 1);
 }
 
-/// Unreachable proxies do not use up all concurrent dials.
+/// Unreachable proxies do not use up all concurrent connection attempts.
 #[test]
 fn directed_failures_do_not_starve_the_balancer() {
     let (mut pool, _) = connected(None, 1, 50);
-    for (lease, _) in dials(&mut pool, at(0)) {
+    for (lease, _) in attempts(&mut pool, at(0)) {
         pool.failed(at(1), lease, &mut Longest);
     }
     let next = whom(&mut pool, at(1));
     assert_eq!(next.len(), 4);
     assert_eq!(
         next[0], None,
-        "no dial to the balancer after all others failed: {next:?}"
+        "no attempt to the balancer after all others failed: {next:?}"
     );
     assert!(
         next[1..].iter().all(Option::is_some),
-        "more than one dial to the balancer: {next:?}"
+        "more than one attempt to the balancer: {next:?}"
     );
 }
 
 #[test]
 fn one_failure_cools_down_one_proxy() {
     let (mut pool, _) = connected(None, 1, 3);
-    let in_progress = dials(&mut pool, at(0));
+    let in_progress = attempts(&mut pool, at(0));
     pool.failed(at(1), in_progress[0].0, &mut Longest);
     keep(&mut pool, at(1), in_progress[1].0, reached(2));
-    // The pool dials the balancer instead.
-    let (balanced, none) = dials(&mut pool, at(1))[0];
+    // The pool tries the balancer instead.
+    let (balanced, none) = attempts(&mut pool, at(1))[0];
     assert_eq!(none, None);
     assert_eq!(pool.counts(at(1)).cooling, 1);
     assert_eq!(
@@ -232,10 +235,10 @@ fn one_failure_cools_down_one_proxy() {
         Verdict::Duplicate
     );
     assert_eq!(whom(&mut pool, at(1)), []);
-    // The pool dials the balancer 250 ms after the duplicate, and the proxy 500 ms after its failure.
+    // The pool tries the balancer 250 ms after the duplicate, and the proxy 500 ms after its failure.
     let wake = pool.next_wake(at(1)).unwrap();
     assert_eq!(wake, at(1) + Duration::from_millis(250));
-    let (balanced, none) = dials(&mut pool, wake)[0];
+    let (balanced, none) = attempts(&mut pool, wake)[0];
     assert_eq!(none, None);
     pool.failed(wake, balanced, &mut Longest);
     let wake = pool.next_wake(wake).unwrap();
@@ -243,19 +246,19 @@ fn one_failure_cools_down_one_proxy() {
     assert_eq!(whom(&mut pool, wake), [Some(1)]);
 }
 
-/// A proxy that accepts connections and closes them at once is not dialled in a loop.
+/// A proxy that accepts connections and closes them at once is not tried in a loop.
 #[test]
 fn an_opened_connection_does_not_reset_the_backoff() {
     let (mut pool, leases) = connected(None, 1, 1);
     pool.closed(at(0), leases[0], &mut Longest);
     let mut now = at(0);
-    let mut dialled = 0;
+    let mut attempt_count = 0;
     while now < at(600) {
-        for (lease, whom) in dials(&mut pool, now) {
-            dialled += 1;
+        for (lease, whom) in attempts(&mut pool, now) {
+            attempt_count += 1;
             assert!(
-                dialled < 100,
-                "{dialled} dials until {now:?}, the last {whom:?}"
+                attempt_count < 100,
+                "{attempt_count} attempts until {now:?}, the last {whom:?}"
             );
             keep(&mut pool, now, lease, reached(0));
             pool.members(now, Some(lease), vec![member(0)]);
@@ -263,7 +266,7 @@ fn an_opened_connection_does_not_reset_the_backoff() {
         }
         now = pool.next_wake(now).unwrap();
     }
-    assert!(dialled > 30);
+    assert!(attempt_count > 30);
 }
 
 /// The waits are short again after a connection has settled.
@@ -272,13 +275,13 @@ fn a_settled_connection_resets_the_backoff() {
     let (mut pool, _) = connected(None, 1, 2);
     let mut now = at(0);
     for _ in 0..6 {
-        for (lease, _) in dials(&mut pool, now) {
+        for (lease, _) in attempts(&mut pool, now) {
             pool.failed(now, lease, &mut Longest);
         }
         now = pool.next_wake(now).unwrap();
     }
     let now = at(30);
-    let directed = dials(&mut pool, now);
+    let directed = attempts(&mut pool, now);
     let (lease, _) = *directed
         .iter()
         .find(|(_, whom)| *whom == Some(1))
@@ -302,10 +305,10 @@ fn a_duplicate_waits_at_least_for_the_spread() {
     pool.closed(at(100), leases[1], &mut Longest);
     assert_eq!(whom(&mut pool, at(100)), []);
     assert_eq!(whom(&mut pool, at(139)), []);
-    let (directed, one) = dials(&mut pool, at(140))[0];
+    let (directed, one) = attempts(&mut pool, at(140))[0];
     assert_eq!(one, Some(1));
     pool.failed(at(141), directed, &mut Longest);
-    let (balanced, none) = dials(&mut pool, at(141))[0];
+    let (balanced, none) = attempts(&mut pool, at(141))[0];
     assert_eq!(none, None);
     assert_eq!(
         pool.connected(at(141), balanced, reached(0), &mut Longest),
@@ -314,7 +317,7 @@ fn a_duplicate_waits_at_least_for_the_spread() {
     let mut now = at(141);
     let again = loop {
         now = pool.next_wake(now).unwrap();
-        if let Some((balanced, _)) = dials(&mut pool, now)
+        if let Some((balanced, _)) = attempts(&mut pool, now)
             .into_iter()
             .find(|(_, whom)| whom.is_none())
         {
@@ -368,7 +371,7 @@ fn a_configured_count_takes_precedence() {
     let (mut announced, _) = connected(None, 1, 5);
     announced.announced(None, Some(3), Duration::ZERO);
     assert_eq!(announced.counts(at(0)).desired, 3);
-    assert_eq!(dials(&mut announced, at(0)).len(), 2);
+    assert_eq!(attempts(&mut announced, at(0)).len(), 2);
 }
 
 #[test]
@@ -385,7 +388,7 @@ fn a_wait_in_progress_is_not_extended() {
 #[test]
 fn a_lease_ends_once_even_if_the_driver_confuses_the_calls() {
     let (mut pool, leases) = connected(None, 1, 2);
-    let (lease, _) = dials(&mut pool, at(0))[0];
+    let (lease, _) = attempts(&mut pool, at(0))[0];
     pool.closed(at(0), lease, &mut Longest);
     assert_eq!(
         (pool.tracker().inflight(), pool.counts(at(0)).cooling),
@@ -407,24 +410,24 @@ fn a_lease_ends_once_even_if_the_driver_confuses_the_calls() {
     assert_eq!(pool.counts(at(1)).held, 0);
 }
 
-/// A proxy that a directed dial has reached is dialled directly again, before the balancer.
+/// A proxy that a directed attempt has reached is tried directly again, before the balancer.
 #[test]
-fn a_successful_directed_dial_marks_the_proxy_as_reachable() {
+fn a_successful_directed_attempt_marks_the_proxy_as_reachable() {
     let (mut pool, _) = connected(None, 1, 2);
     pool.duplicates.wait_until(at(100));
     for _ in 0..2 {
-        let (now, lease) = next_dial(&mut pool, at(0));
+        let (now, lease) = next_attempt(&mut pool, at(0));
         pool.failed(now, lease, &mut Longest);
     }
-    let (now, lease) = next_dial(&mut pool, at(10));
+    let (now, lease) = next_attempt(&mut pool, at(10));
     keep(&mut pool, now, lease, reached(1));
     pool.closed(at(110), lease, &mut Longest);
     assert_eq!(whom(&mut pool, at(111)), [Some(1)]);
 }
 
-/// Dials through the balancer are one spread apart while a connection is open, including successful ones.
+/// Attempts through the balancer are one spread apart while a connection is open, including successful ones.
 #[test]
-fn successful_dials_through_the_balancer_are_paced() {
+fn successful_attempts_through_the_balancer_are_paced() {
     let (mut pool, leases) = connected(None, 1, 1);
     pool.announced(None, None, SECOND * 40);
     let hidden = |index| Member {
@@ -434,7 +437,7 @@ fn successful_dials_through_the_balancer_are_paced() {
     pool.members(at(0), Some(leases[0]), (1..4).map(hidden).collect());
     for index in 1..4 {
         let start = at(40 * u64::try_from(index - 1).unwrap());
-        let (now, lease) = next_dial(&mut pool, at(0));
+        let (now, lease) = next_attempt(&mut pool, at(0));
         assert_eq!(now, start);
         keep(&mut pool, now, lease, reached(index));
     }
@@ -445,17 +448,17 @@ fn a_new_config_is_applied() {
     let mut pool = pool(Some(1));
     let addresses = |actions: &[Action]| -> Vec<String> {
         let address_of = |action: &Action| match action {
-            Action::Dial {
-                whom: DialDestination::Configured { address },
+            Action::Connect {
+                whom: AttemptDestination::Configured { address },
                 ..
             } => Some(address.clone()),
-            Action::Dial { .. } | Action::LetGo { .. } => None,
+            Action::Connect { .. } | Action::LetGo { .. } => None,
         };
         actions.iter().filter_map(address_of).collect()
     };
     let first = poll(&mut pool, at(0));
     assert_eq!(addresses(&first), ["balancer:7443"]);
-    let [Action::Dial { lease, .. }] = first[..] else {
+    let [Action::Connect { lease, .. }] = first[..] else {
         panic!("{first:?}")
     };
     pool.failed(at(0), lease, &mut Longest);
@@ -465,8 +468,8 @@ fn a_new_config_is_applied() {
     );
     // The failures belong to the former address.
     pool.configure(vec!["other:7443".into()], Some(1));
-    let [Action::Dial { lease, .. }] = poll(&mut pool, at(0))[..] else {
-        panic!("no dial")
+    let [Action::Connect { lease, .. }] = poll(&mut pool, at(0))[..] else {
+        panic!("no attempt")
     };
     assert_eq!(
         pool.connected(at(0), lease, reached(1), &mut Longest),
@@ -488,7 +491,7 @@ fn refusals_during_the_drain_of_the_only_proxy_do_not_delay_the_return() {
     pool.draining(at(10), leases[0], 30 * SECOND, &mut Longest);
     let mut refusals = 0;
     for second in 10..40 {
-        for (lease, _) in dials(&mut pool, at(second)) {
+        for (lease, _) in attempts(&mut pool, at(second)) {
             pool.failed(at(second), lease, &mut Longest);
             refusals += 1;
         }

@@ -14,7 +14,7 @@ use crate::time::Time;
 /// The length of a series that shows such a firewall.
 const SERIES_MIN: u8 = 3;
 
-/// How soon a replacement must open, beyond the time for which a fleet spreads its dials.
+/// How soon a replacement must open, beyond the time for which a fleet spreads its connection attempts.
 const REPLACED_WITHIN: Duration = Duration::from_secs(15);
 
 /// The longest time between two silences of a series.
@@ -47,7 +47,7 @@ impl CutSeries {
     }
 
     /// Records a silence, which continues the series or begins a new one. `spread` is the time over which the agents of
-    /// a fleet distribute their dials, which delays the replacement.
+    /// a fleet distribute their connection attempts, which delays the replacement.
     pub(super) fn silent(&mut self, now: Time, flow: SilentFlow, spread: Duration) {
         if self.is_complete() {
             return;

@@ -1,4 +1,4 @@
-//! Addresses that a tunnel dials.
+//! The addresses at which clients connect to a proxy.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -15,13 +15,13 @@ const PREFIX_BYTES_MAX: usize = 255;
 
 const FORMS: &str = "write host:port, v4:port or [v6]:port, as in lb.example.com:7443";
 
-/// An address to dial, in canonical form: a lower-case host name without a trailing dot, or an IP address
+/// The address of a proxy, in canonical form: a lower-case host name without a trailing dot, or an IP address
 /// (IPv4-mapped IPv6 as IPv4, IPv6 in brackets), and a port from 1 to 65535.
 ///
 /// `FromStr` adds [`DEFAULT_PORT`] if the text has no port. `Display` always writes the port.
 ///
-/// The URL `http[s]://host[:port][/prefix]` is an address that is dialled only over WebSocket. Its default
-/// port is that of its scheme, and `Display` omits that port.
+/// The URL `http[s]://host[:port][/prefix]` is an address that is reached only over WebSocket. Its default port is that
+/// of its scheme, and `Display` omits that port.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct DialAddress {
     host: Host,
@@ -60,7 +60,7 @@ enum Host {
     Name(HostName),
 }
 
-/// An address that cannot be dialled.
+/// An address to which no client can connect.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("address \"{value}\" is not valid: {rule}")]
 pub struct InvalidAddress {

@@ -35,9 +35,9 @@ pub struct Profile {
     pub group: Group,
     /// The group's rollout number.
     pub generation: Generation,
-    /// The addresses at which agents can dial it, each as `host:port`.
+    /// The addresses at which agents can connect to it, each as `host:port`.
     pub addresses: Vec<String>,
-    /// The addresses at which other proxies can dial it; empty if they are the same.
+    /// The addresses at which other proxies can connect to it; empty if they are the same.
     pub peer_addresses: Vec<String>,
     /// Whether it is draining.
     pub draining: bool,

@@ -20,7 +20,7 @@ pub struct Members {
     pub members: Vec<Member>,
     /// How many proxies an agent connects to if its config sets no number; 0 means all desired ones.
     pub agent_connection_count: Option<u32>,
-    /// Over how long agents spread their dials after they have lost a connection, in milliseconds.
+    /// Over how long agents spread their connection attempts after they have lost a connection, in milliseconds.
     pub reconnect_spread_ms: u64,
     /// Entries of later versions.
     #[serde(with = "ext")]
@@ -146,7 +146,7 @@ pub struct Member {
     pub generation: Generation,
     /// The epoch of the proxy's start. Later starts of the same name have higher epochs.
     pub epoch: u64,
-    /// The addresses at which agents can dial it, each as `host:port`: at most [`ADDRESSES_MAX`], each at most
+    /// The addresses at which agents can connect to it, each as `host:port`: at most [`ADDRESSES_MAX`], each at most
     /// [`ADDRESS_BYTES_MAX`] printable ASCII characters.
     #[serde(with = "addresses")]
     pub addresses: Vec<String>,
@@ -236,7 +236,7 @@ pub(super) mod addresses {
         const COUNT_MAX: usize = ADDRESSES_MAX;
     }
 
-    /// Checks the length and the characters of an address. Its form is checked only when it is dialled.
+    /// Checks the length and the characters of an address. Its form is checked only when a node connects to it.
     pub(crate) fn check(text: &str) -> Result<&str, String> {
         if text.len() <= ADDRESS_BYTES_MAX && text.bytes().all(|byte| byte.is_ascii_graphic()) {
             return Ok(text);

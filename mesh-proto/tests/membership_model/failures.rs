@@ -66,7 +66,7 @@ fn a_lost_connection_does_not_cause_a_death() {
     world.run_until(10 * SECOND, World::is_converged);
     assert_eq!(world.deaths, []);
     // The same applies if the two never reconnect, but others are connected to both.
-    world.dials = false;
+    world.connects_to_members = false;
     world.close(0, 1);
     world.run(60 * SECOND);
     world.run_until(10 * SECOND, World::is_converged);

@@ -18,10 +18,10 @@ fn proxies_find_each_other_through_a_common_peer() {
 
 #[test]
 fn gossip_alone_reaches_all_members() {
-    // The nodes dial no members: each is only connected to the first node and to two others.
+    // The nodes connect to no members: each is only connected to the first node and to two others.
     for seed in 0..3 {
         let mut world = World::new(seed);
-        world.dials = false;
+        world.connects_to_members = false;
         world.loss = 50;
         world.grow(20);
         for index in 1..20 {

@@ -79,7 +79,11 @@ fn packets_alone_heal_a_short_split() {
     // sent on the control streams.
     for seed in 0..depth(2, 5) {
         let mut world = World::grown(seed, 10);
-        (world.sends_changes, world.sends_deaths, world.dials) = (false, false, false);
+        (
+            world.sends_changes,
+            world.sends_deaths,
+            world.connects_to_members,
+        ) = (false, false, false);
         let (left, right) = halves(10);
         world.split(&left, &right);
         world.run(14 * SECOND);

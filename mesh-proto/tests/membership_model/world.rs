@@ -20,7 +20,7 @@ pub(crate) enum Happening {
     Datagram(usize, usize, u64, Vec<u8>),
     Message(usize, usize, u64, Message),
     Wake(usize),
-    Redial(usize),
+    ConnectToMembers(usize),
     /// The idle timeout of a connection. It closes if the path is still blocked.
     Idle(usize, usize, u64),
 }
@@ -58,8 +58,8 @@ pub(crate) struct World {
     pub(crate) sends_changes: bool,
     /// Whether a node that is listed as dead is notified on the control stream.
     pub(crate) sends_deaths: bool,
-    /// Whether nodes dial the members that they know.
-    pub(crate) dials: bool,
+    /// Whether nodes connect to the members that they know.
+    pub(crate) connects_to_members: bool,
     /// All reports of deaths: the time, the viewer, the node and its state.
     pub(crate) deaths: Vec<(Time, usize, usize, MemberState)>,
     pub(crate) packets: u64,
@@ -97,7 +97,7 @@ impl World {
             blocked: BTreeSet::new(),
             sends_changes: true,
             sends_deaths: true,
-            dials: true,
+            connects_to_members: true,
             deaths: Vec::new(),
             packets: 0,
             bytes: 0,
@@ -157,7 +157,10 @@ impl World {
             announced: own,
         });
         let first = self.below(1000);
-        self.later(MS * u32::try_from(first).unwrap(), Happening::Redial(index));
+        self.later(
+            MS * u32::try_from(first).unwrap(),
+            Happening::ConnectToMembers(index),
+        );
         self.pump(index);
         index
     }
@@ -299,13 +302,13 @@ impl World {
                     self.pump(index);
                 }
             }
-            Happening::Redial(index) => {
-                // A random interval, so that the nodes do not dial in step.
+            Happening::ConnectToMembers(index) => {
+                // A random interval, so that the nodes do not connect in step.
                 let wait = 500 + self.below(1000);
                 let wait = MS * u32::try_from(wait).unwrap();
-                self.later(wait, Happening::Redial(index));
-                if self.dials && !self.is_frozen(index) {
-                    self.dial(index);
+                self.later(wait, Happening::ConnectToMembers(index));
+                if self.connects_to_members && !self.is_frozen(index) {
+                    self.connect_to_members(index);
                 }
             }
             Happening::Idle(one, other, connection) => {
@@ -364,8 +367,9 @@ impl World {
         self.pump(to);
     }
 
-    /// Dials all known members, including dead ones, so that a network split can heal. Runs about once per second.
-    fn dial(&mut self, index: usize) {
+    /// Connects to all known members, including dead ones, so that a network split can heal. Runs about once per
+    /// second.
+    fn connect_to_members(&mut self, index: usize) {
         if !self.nodes[index].alive {
             return;
         }

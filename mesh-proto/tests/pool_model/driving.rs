@@ -2,7 +2,7 @@
 
 use mesh_proto::name::Generation;
 use mesh_proto::pool::{
-    Action, DialDestination, Member, MemberState, ReachedProxy, ReleaseReason, Verdict,
+    Action, AttemptDestination, Member, MemberState, ReachedProxy, ReleaseReason, Verdict,
 };
 use mesh_proto::tracker::LeaseId;
 
@@ -51,7 +51,7 @@ impl World {
         let epoch = target.epoch;
         let mut rng = self.rng.clone();
         let saved = &mut self.agents[agent];
-        assert!(saved.dialling.remove(&lease).is_some());
+        assert!(saved.connecting.remove(&lease).is_some());
         let verdict = saved.pool.connected(self.now, lease, reached, &mut rng);
         self.rng = rng;
         match verdict {
@@ -72,7 +72,7 @@ impl World {
     }
 
     pub(super) fn fail(&mut self, agent: usize, lease: LeaseId) {
-        assert!(self.agents[agent].dialling.remove(&lease).is_some());
+        assert!(self.agents[agent].connecting.remove(&lease).is_some());
         let mut rng = self.rng.clone();
         self.agents[agent].pool.failed(self.now, lease, &mut rng);
         self.rng = rng;
@@ -130,7 +130,7 @@ impl World {
                 .log
                 .push((self.now, format!("{action:?}")));
             match action {
-                Action::Dial { lease, whom } => self.dial(agent, lease, whom),
+                Action::Connect { lease, whom } => self.attempt(agent, lease, whom),
                 Action::LetGo { lease, why } => self.released(agent, lease, why),
             }
         }
@@ -153,21 +153,21 @@ impl World {
         }
     }
 
-    pub(super) fn dial(&mut self, agent: usize, lease: LeaseId, whom: DialDestination) {
+    pub(super) fn attempt(&mut self, agent: usize, lease: LeaseId, whom: AttemptDestination) {
         let it = &mut self.agents[agent];
         let proxy = match &whom {
-            DialDestination::Configured { .. } => {
-                it.dials_configured += 1;
+            AttemptDestination::Configured { .. } => {
+                it.attempts_configured += 1;
                 None
             }
-            DialDestination::Directed { proxy, addresses } => {
+            AttemptDestination::Directed { proxy, addresses } => {
                 assert!(!addresses.is_empty());
-                it.dials_directed += 1;
+                it.attempts_directed += 1;
                 self.proxies.iter().position(|known| known.name == *proxy)
             }
         };
         assert!(
-            it.dialling.insert(lease, whom).is_none(),
+            it.connecting.insert(lease, whom).is_none(),
             "a lease is used twice"
         );
         let fails = self.rng.below(1000) < self.setup.failures_per_mille;
@@ -189,7 +189,7 @@ impl World {
         } else {
             let wait = self
                 .rng
-                .between(self.setup.latency, self.setup.dial_timeout);
+                .between(self.setup.latency, self.setup.attempt_timeout);
             self.after(wait, Event::Fail { agent, lease });
         }
     }
@@ -217,13 +217,13 @@ impl World {
         let counts = agent.pool.counts(self.now);
         assert_eq!(
             tracker.inflight(),
-            agent.dialling.len(),
+            agent.connecting.len(),
             "seed {seed}: leases leak"
         );
-        assert_eq!(counts.dialling, agent.dialling.len(), "seed {seed}");
+        assert_eq!(counts.dialling, agent.connecting.len(), "seed {seed}");
         assert_eq!(counts.held, agent.connections.len(), "seed {seed}");
         assert!(
-            counts.dialling <= self.setup.limits.parallel_dials_max,
+            counts.dialling <= self.setup.limits.parallel_attempts_max,
             "seed {seed}"
         );
         let serving = agent.serving();

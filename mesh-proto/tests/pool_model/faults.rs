@@ -109,11 +109,11 @@ fn faults(seed: u64, rebalancing: bool) {
             "seed {seed}: {counts:?}"
         );
     }
-    // There are no further dials.
-    let dials: Vec<usize> = world.agents.iter().map(|agent| agent.dials()).collect();
+    // There are no further attempts.
+    let attempts: Vec<usize> = world.agents.iter().map(|agent| agent.attempts()).collect();
     world.run(seconds(600));
-    let later: Vec<usize> = world.agents.iter().map(|agent| agent.dials()).collect();
-    assert_eq!(dials, later, "seed {seed}: dials without faults");
+    let later: Vec<usize> = world.agents.iter().map(|agent| agent.attempts()).collect();
+    assert_eq!(attempts, later, "seed {seed}: attempts without faults");
 }
 
 #[test]
@@ -189,8 +189,8 @@ fn polling_at_next_wake_is_sufficient() {
     assert!(woken * 20 < stepped);
 }
 
-/// A dial reached a restarted proxy while the connection to its earlier start was still counted. The pool
-/// rejected the new connection as superfluous, and then released the old one as stale.
+/// An attempt reached a restarted proxy while the connection to its earlier start was still counted. The pool rejected
+/// the new connection as superfluous, and then released the old one as stale.
 #[test]
 fn regression_the_last_connection_was_released_as_stale() {
     faults(1582, false);

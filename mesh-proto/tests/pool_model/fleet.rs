@@ -25,7 +25,7 @@ fn agents_spread_evenly_over_proxies() {
             world
                 .agents
                 .iter()
-                .all(|agent| agent.serving().len() == 3 && agent.dials() == 3)
+                .all(|agent| agent.serving().len() == 3 && agent.attempts() == 3)
         );
         let loads = world.loads();
         println!("{balancer:?}: {loads:?}, {:.3}", spread_of(&loads));
@@ -33,7 +33,7 @@ fn agents_spread_evenly_over_proxies() {
     }
 }
 
-/// A balancer that always selects the same proxy does not affect directed dials.
+/// A balancer that always selects the same proxy does not affect directed attempts.
 #[test]
 fn a_stuck_balancer_skews_only_one_connection_per_agent() {
     let setup = Setup {
@@ -93,7 +93,7 @@ fn agents_survive_proxy_loss_and_return() {
 
 /// A flapping proxy does not prevent connections to others, because waits in progress are not extended.
 #[test]
-fn repeated_losses_do_not_prevent_dials() {
+fn repeated_losses_do_not_prevent_attempts() {
     let setup = Setup {
         spread: seconds(20),
         ..Setup::default()
@@ -115,12 +115,12 @@ fn repeated_losses_do_not_prevent_dials() {
     let mean = sum as f64 / 50.0 / 60.0;
     println!("connections per agent to 10 proxies: {mean:.1} on average, {fewest} at least");
     assert!(fewest >= 2 && mean > 6.5, "{fewest}, {mean}");
-    // A dial after a failure waits for up to twice the spread.
+    // An attempt after a failure waits for up to twice the spread.
     world.run_until(seconds(70), "a full mesh", World::is_full_mesh);
 }
 
-/// For each proxy: the maximum number of dials in a second, the highest average over ten seconds, and the
-/// second of the last dial.
+/// For each proxy: the maximum number of attempts in a second, the highest average over ten seconds, and the second of
+/// the last attempt.
 fn rates(world: &World, from: u64) -> Vec<(usize, f64, u64)> {
     let of = |proxy: &super::world::Proxy| {
         let last = proxy.arrivals.keys().copied().max().unwrap_or(0);
@@ -132,8 +132,8 @@ fn rates(world: &World, from: u64) -> Vec<(usize, f64, u64)> {
     world.proxies.iter().map(of).collect()
 }
 
-/// The limit for single seconds with this average number of dials. Arrivals are random; four standard
-/// deviations are not exceeded in a few thousand seconds.
+/// The limit for single seconds with this average number of attempts. Arrivals are random; four standard deviations are
+/// not exceeded in a few thousand seconds.
 fn noise(budget: f64) -> f64 {
     budget + 4.0 * budget.sqrt()
 }
@@ -147,8 +147,8 @@ fn herd(balancer: Balancer, proxies: usize, count: Option<u32>, crash_noticed: D
         balancer,
         spread: seconds(50),
         checked: false,
-        // Dials to the crashed proxy fail late.
-        dial_timeout: seconds(5),
+        // Attempts to the crashed proxy fail late.
+        attempt_timeout: seconds(5),
         crash_noticed,
         loss_noticed: seconds(15),
         ..Setup::default()
@@ -161,7 +161,7 @@ fn herd(balancer: Balancer, proxies: usize, count: Option<u32>, crash_noticed: D
         world
             .agents
             .iter()
-            .all(|agent| agent.dials() == agent.connections.len())
+            .all(|agent| agent.attempts() == agent.connections.len())
     );
     world
 }
@@ -261,7 +261,7 @@ fn full_outage_and_return() {
 #[test]
 fn a_single_agent_reconnects_soon() {
     let setup = Setup {
-        dial_timeout: millis(100),
+        attempt_timeout: millis(100),
         ..Setup::default()
     };
     let mut world = World::new(setup).with_proxies(1).with_agents(1, None);
@@ -273,9 +273,9 @@ fn a_single_agent_reconnects_soon() {
     println!("reconnected after {time:?}");
     world.crash(0);
     world.run(seconds(3600));
-    let dials = world.agents.iter().map(Agent::dials).sum::<usize>();
+    let attempts = world.agents.iter().map(Agent::attempts).sum::<usize>();
     // The waits are uniformly distributed up to 30 s.
-    assert!((200..400).contains(&dials), "{dials}");
+    assert!((200..400).contains(&attempts), "{attempts}");
     world.start(0);
     world.run_until(seconds(31), "connected again", World::is_full_mesh);
 }

@@ -103,7 +103,7 @@ struct Driver {
     rng: Rng,
     /// All leases. Operations index them from the newest, so that most refer to open ones.
     leases: Vec<LeaseId>,
-    dialling: BTreeSet<LeaseId>,
+    connecting: BTreeSet<LeaseId>,
     /// The proxy and epoch of each connection, and whether it was released.
     connected: BTreeMap<LeaseId, (usize, u64, bool)>,
 }
@@ -117,10 +117,10 @@ impl Driver {
         for _ in 0..100 {
             match self.pool.poll(self.now) {
                 None => return self.check(),
-                Some(Action::Dial { lease, .. }) => {
+                Some(Action::Connect { lease, .. }) => {
                     prop_assert!(!self.leases.contains(&lease), "a lease is used twice");
                     self.leases.push(lease);
-                    self.dialling.insert(lease);
+                    self.connecting.insert(lease);
                 }
                 Some(Action::LetGo { lease, why }) => {
                     let Some((_, _, released)) = self.connected.get_mut(&lease) else {
@@ -141,8 +141,8 @@ impl Driver {
     fn check(&self) -> Result<(), TestCaseError> {
         let tracker = self.pool.tracker();
         let counts = self.pool.counts(self.now);
-        prop_assert_eq!(tracker.inflight(), self.dialling.len());
-        prop_assert_eq!(counts.dialling, self.dialling.len());
+        prop_assert_eq!(tracker.inflight(), self.connecting.len());
+        prop_assert_eq!(counts.dialling, self.connecting.len());
         prop_assert_eq!(counts.held, self.connected.len());
         for (lease, (proxy, _, released)) in &self.connected {
             let claimed = tracker.claimed_by(*lease).map(|name| name.to_string());
@@ -182,10 +182,10 @@ impl Driver {
                     generation: Generation(generation),
                 };
                 let verdict = self.pool.connected(self.now, lease, reached, &mut rng);
-                let was_dialling = self.dialling.remove(&lease);
+                let was_connecting = self.connecting.remove(&lease);
                 match verdict {
                     Verdict::Keep => {
-                        prop_assert!(was_dialling);
+                        prop_assert!(was_connecting);
                         self.connected.insert(lease, (proxy, epoch, false));
                     }
                     Verdict::Duplicate => {}
@@ -197,7 +197,7 @@ impl Driver {
                     return Ok(());
                 };
                 self.pool.failed(self.now, lease, &mut rng);
-                self.dialling.remove(&lease);
+                self.connecting.remove(&lease);
                 self.connected.remove(&lease);
             }
             Op::Closed(lease) => {
@@ -205,7 +205,7 @@ impl Driver {
                     return Ok(());
                 };
                 self.pool.closed(self.now, lease, &mut rng);
-                self.dialling.remove(&lease);
+                self.connecting.remove(&lease);
                 self.connected.remove(&lease);
             }
             Op::Members { from, view } => {
@@ -277,7 +277,7 @@ fn run(own_count: Option<u32>, ops: Vec<Op>) -> Result<(), TestCaseError> {
         now: Time::ZERO,
         rng: Rng(7),
         leases: Vec::new(),
-        dialling: BTreeSet::new(),
+        connecting: BTreeSet::new(),
         connected: BTreeMap::new(),
     };
     driver.drive()?;
@@ -285,7 +285,7 @@ fn run(own_count: Option<u32>, ops: Vec<Op>) -> Result<(), TestCaseError> {
         driver.apply(op)?;
     }
     driver.run_without_input()?;
-    // After all connections have ended, no lease is left, and the pool dials again.
+    // After all connections have ended, no lease is left, and the pool tries again.
     for lease in driver.leases.clone() {
         driver
             .pool
@@ -296,11 +296,11 @@ fn run(own_count: Option<u32>, ops: Vec<Op>) -> Result<(), TestCaseError> {
     }
     prop_assert_eq!(driver.pool.tracker().inflight(), 0);
     prop_assert_eq!(driver.pool.tracker().claimed().count(), 0);
-    driver.dialling.clear();
+    driver.connecting.clear();
     driver.connected.clear();
     driver.now = driver.now + seconds(3600);
     driver.drive()?;
-    prop_assert!(!driver.dialling.is_empty(), "never dials again");
+    prop_assert!(!driver.connecting.is_empty(), "never tries again");
     Ok(())
 }
 

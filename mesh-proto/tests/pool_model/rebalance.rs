@@ -25,8 +25,8 @@ fn settled(setup: Setup, proxies: usize, agents: usize, count: u32) -> World {
     world
 }
 
-fn dials(world: &World) -> usize {
-    world.agents.iter().map(Agent::dials).sum()
+fn attempts(world: &World) -> usize {
+    world.agents.iter().map(Agent::attempts).sum()
 }
 
 /// The connections that were released for another one.
@@ -67,14 +67,14 @@ fn shares_are_even_five_minutes_after_each_change() {
         world.run(FIVE_MINUTES);
         assert_even(&world.loads(), &format!("{case}, updated"));
 
-        let (dials_before, moves_before) = (dials(&world), moves(&world));
+        let (attempts_before, moves_before) = (attempts(&world), moves(&world));
         let added = world.add_proxy("blue", 2);
         world.run(FIVE_MINUTES);
         assert_even(&world.loads(), &format!("{case}, one added"));
-        // Each dial was a move to the new proxy.
+        // Each attempt was a move to the new proxy.
         let (moved, expected) = (moves(&world) - moves_before, connections / (proxies + 1));
         assert_eq!(
-            (dials(&world) - dials_before, world.loads()[added]),
+            (attempts(&world) - attempts_before, world.loads()[added]),
             (moved, moved)
         );
         assert!(moved.abs_diff(expected) < expected / 4, "{case}: {moved}");
@@ -86,9 +86,9 @@ fn shares_are_even_five_minutes_after_each_change() {
         world.run(FIVE_MINUTES);
         assert_eq!(placement(&world), before, "{case}, one returned");
 
-        let dials_before = dials(&world);
+        let attempts_before = attempts(&world);
         world.run(seconds(depth(960, 1800)));
-        assert_eq!(dials(&world), dials_before, "{case}, idle");
+        assert_eq!(attempts(&world), attempts_before, "{case}, idle");
         assert_eq!(world.loads().iter().sum::<usize>(), connections);
     }
 }
@@ -191,16 +191,16 @@ fn a_flapping_proxy_is_avoided_and_does_not_stop_other_moves() {
 
 /// A full proxy refuses the handshake, which is the same to the pool.
 #[test]
-fn an_unreachable_proxy_moves_nothing_and_is_dialled_rarely() {
+fn an_unreachable_proxy_moves_nothing_and_is_tried_rarely() {
     let mut world = settled(setup(Duration::ZERO), 3, 200, 2);
-    let (before, dials_before) = (placement(&world), dials(&world));
+    let (before, attempts_before) = (placement(&world), attempts(&world));
     let closed = world.add_proxy("blue", 1);
     world.proxies[closed].reachable = false;
     world.setup.balancer = Balancer::Always(0);
     let moves_before = moves(&world);
     world.run(seconds(3600));
     assert_eq!((placement(&world), moves(&world)), (before, moves_before));
-    let failed = dials(&world) - dials_before;
+    let failed = attempts(&world) - attempts_before;
 
     world.proxies[closed].reachable = true;
     world.run(seconds(960));
@@ -212,7 +212,7 @@ fn an_unreachable_proxy_moves_nothing_and_is_dialled_rarely() {
 #[test]
 fn a_slow_move_does_not_delay_the_replacement_of_a_lost_connection() {
     let setup = Setup {
-        dial_timeout: seconds(1000),
+        attempt_timeout: seconds(1000),
         checked: true,
         ..setup(Duration::ZERO)
     };
@@ -220,7 +220,7 @@ fn a_slow_move_does_not_delay_the_replacement_of_a_lost_connection() {
     let closed = world.add_proxy("blue", 1);
     world.proxies[closed].reachable = false;
     world.run(seconds(50));
-    let is_moving = |agent: &Agent| agent.serving() == [0] && !agent.dialling.is_empty();
+    let is_moving = |agent: &Agent| agent.serving() == [0] && !agent.connecting.is_empty();
     let moving: Vec<usize> = (0..40).filter(|at| is_moving(&world.agents[*at])).collect();
     assert!(!moving.is_empty());
     world.crash(0);
@@ -243,14 +243,14 @@ fn agents_that_reach_only_a_balancer_move_through_it() {
         world.run(FIVE_MINUTES);
         assert_even(&world.loads(), "updated");
         world.run(seconds(900));
-        let dials_before = dials(&world);
+        let attempts_before = attempts(&world);
         world.run(seconds(depth(960, 3600)));
-        assert_eq!(dials(&world), dials_before, "count {count}, idle");
+        assert_eq!(attempts(&world), attempts_before, "count {count}, idle");
     }
 }
 
 #[test]
-fn a_balancer_that_never_leads_to_the_proxy_is_dialled_rarely() {
+fn a_balancer_that_never_leads_to_the_proxy_is_tried_rarely() {
     let setup = Setup {
         balancer: Balancer::Always(0),
         ..setup(Duration::ZERO)
@@ -260,12 +260,15 @@ fn a_balancer_that_never_leads_to_the_proxy_is_dialled_rarely() {
     let mut world = world.with_agents(20, Some(1));
     world.run(seconds(3600));
     assert_eq!((world.loads(), moves(&world)), (vec![20, 0], 0));
-    // The first dial, and seven moves of one directed dial and six through the balancer.
-    assert_eq!(world.agents.iter().map(Agent::dials).max(), Some(1 + 7 * 7));
+    // The first attempt, and seven moves of one directed attempt and six through the balancer.
+    assert_eq!(
+        world.agents.iter().map(Agent::attempts).max(),
+        Some(1 + 7 * 7)
+    );
     assert!(world.agents.iter().all(|agent| agent.duplicates == 0));
 }
 
-/// Neither the balancer nor the new proxies answer, so only a directed dial to an old proxy helps.
+/// Neither the balancer nor the new proxies answer, so only a directed attempt to an old proxy helps.
 #[test]
 fn old_proxies_stand_in_for_an_unreachable_generation() {
     for (count, new_proxies, crashes) in [(1, 1, false), (1, 4, false), (2, 4, false), (1, 4, true)]

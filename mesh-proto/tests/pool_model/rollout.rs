@@ -66,9 +66,9 @@ fn new_generation_drains_the_old() {
             assert_eq!(serving_generation(&world, agent, 2), wanted);
             assert_eq!(agent.connections.len(), wanted);
         }
-        // There are no unnecessary dials.
-        let dials: usize = world.agents.iter().map(Agent::dials).sum();
-        assert_eq!(dials, 50 * 2 * wanted);
+        // There are no unnecessary attempts.
+        let attempts: usize = world.agents.iter().map(Agent::attempts).sum();
+        assert_eq!(attempts, 50 * 2 * wanted);
     }
 }
 
@@ -120,17 +120,17 @@ fn canary_generation_keeps_the_old() {
             assert_eq!(serving_generation(&world, agent, 2), 1);
         }
         // The canary fails and is removed. The connections must be as before.
-        let dials: usize = world.agents.iter().map(Agent::dials).sum();
+        let attempts: usize = world.agents.iter().map(Agent::attempts).sum();
         world.crash(canary);
         world.run(seconds(600));
         for agent in &world.agents {
             assert_eq!(serving_generation(&world, agent, 1), wanted);
             assert_eq!(agent.connections.len(), wanted);
         }
-        let after: usize = world.agents.iter().map(Agent::dials).sum();
+        let after: usize = world.agents.iter().map(Agent::attempts).sum();
         println!(
-            "{own_count:?}: {} dials for 50 agents after the canary crashed",
-            after - dials
+            "{own_count:?}: {} attempts for 50 agents after the canary crashed",
+            after - attempts
         );
     }
 }
@@ -189,9 +189,9 @@ fn drain_is_make_before_break_and_paced() {
                 .sum()
         })
         .collect();
-    println!("{before} dials after the start of a drain, by second: {arrivals:?}");
+    println!("{before} attempts after the start of a drain, by second: {arrivals:?}");
     assert_eq!(arrivals.iter().sum::<usize>(), before);
-    // The dials are spread over half of the drain time.
+    // The attempts are spread over half of the drain time.
     let mean = before as f64 / 15.0;
     assert!(
         arrivals
@@ -288,10 +288,10 @@ fn surplus_connections_are_kept_while_the_members_change() {
     assert_eq!(world.agents[0].serving().len(), 2);
 }
 
-/// The proxies of the new generation are only reachable through the balancer, which also selects old ones. The
-/// agent must not dial and release old proxies in a loop.
+/// The proxies of the new generation are only reachable through the balancer, which also selects old ones. The agent
+/// must not connect to and release old proxies in a loop.
 #[test]
-fn a_balancer_with_two_generations_is_dialled_rarely() {
+fn a_balancer_with_two_generations_is_tried_rarely() {
     for seed in 0..10 {
         let setup = Setup {
             seed,
@@ -303,15 +303,15 @@ fn a_balancer_with_two_generations_is_dialled_rarely() {
             let proxy = world.add_proxy("blue", 2);
             world.proxies[proxy].reachable = false;
         }
-        let before = world.agents[0].dials_configured;
+        let before = world.agents[0].attempts_configured;
         world.run(seconds(600));
         let agent = &world.agents[0];
         assert_eq!(serving_generation(&world, agent, 2), 2);
         assert_eq!(serving_generation(&world, agent, 1), 0);
         assert!(
-            agent.dials_configured - before < 30,
+            agent.attempts_configured - before < 30,
             "{}",
-            agent.dials_configured - before
+            agent.attempts_configured - before
         );
     }
     // The new generation is known but unreachable.
@@ -321,9 +321,9 @@ fn a_balancer_with_two_generations_is_dialled_rarely() {
         world.proxies[proxy].reachable = false;
     }
     world.setup.balancer = Balancer::Always(0);
-    let before = world.agents[0].dials_configured;
+    let before = world.agents[0].attempts_configured;
     world.run(seconds(3600));
-    let dials = world.agents[0].dials_configured - before;
-    assert!(dials < 1000, "{dials} dials in an hour");
+    let attempts = world.agents[0].attempts_configured - before;
+    assert!(attempts < 1000, "{attempts} attempts in an hour");
     assert_eq!(world.agents[0].serving(), [0, 1]);
 }

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use mesh_proto::name::{Group, NodeName};
-use mesh_proto::pool::{DialDestination, JitterSource, Limits, Pool, ReleaseReason};
+use mesh_proto::pool::{AttemptDestination, JitterSource, Limits, Pool, ReleaseReason};
 use mesh_proto::time::Time;
 use mesh_proto::tracker::LeaseId;
 
@@ -53,7 +53,7 @@ impl JitterSource for Rng {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Balancer {
     RoundRobin,
-    /// Like a hash of addresses and ports, if each dial uses a new port.
+    /// Like a hash of addresses and ports, if each attempt uses a new port.
     Random,
     /// Always the same proxy for each agent.
     Sticky,
@@ -81,7 +81,7 @@ pub(crate) struct Proxy {
     pub(crate) reachable: bool,
     /// Its health and epoch as known to the other proxies.
     known_by_peers: Option<(Health, u64)>,
-    /// The number of dials that found it up, by second.
+    /// The number of attempts that found it up, by second.
     pub(crate) arrivals: BTreeMap<u64, usize>,
 }
 
@@ -94,10 +94,10 @@ pub(crate) struct Connection {
 
 pub(crate) struct Agent {
     pub(crate) pool: Pool,
-    pub(crate) dialling: BTreeMap<LeaseId, DialDestination>,
+    pub(crate) connecting: BTreeMap<LeaseId, AttemptDestination>,
     pub(crate) connections: BTreeMap<LeaseId, Connection>,
-    pub(crate) dials_directed: usize,
-    pub(crate) dials_configured: usize,
+    pub(crate) attempts_directed: usize,
+    pub(crate) attempts_configured: usize,
     pub(crate) duplicates: usize,
     pub(crate) wakes: usize,
     wake: Option<Time>,
@@ -105,8 +105,8 @@ pub(crate) struct Agent {
 }
 
 impl Agent {
-    pub(crate) fn dials(&self) -> usize {
-        self.dials_configured + self.dials_directed
+    pub(crate) fn attempts(&self) -> usize {
+        self.attempts_configured + self.attempts_directed
     }
 
     /// The indices of the proxies with connections that were not released, in ascending order.
@@ -124,7 +124,7 @@ impl Agent {
 
 #[derive(Debug, Clone, Copy)]
 enum Event {
-    /// A dial arrives at its proxy.
+    /// An attempt arrives at its proxy.
     Arrive {
         agent: usize,
         lease: LeaseId,
@@ -175,13 +175,13 @@ pub(crate) struct Setup {
     pub(crate) crash_noticed: Duration,
     /// The maximum time until agents notice a crash.
     pub(crate) loss_noticed: Duration,
-    /// The time from a dial to its answer.
+    /// The time from an attempt to its answer.
     pub(crate) latency: Duration,
-    /// The time from a dial to its failure, if there is no answer.
-    pub(crate) dial_timeout: Duration,
+    /// The time from an attempt to its failure, if there is no answer.
+    pub(crate) attempt_timeout: Duration,
     /// The time from the answer to the first list of members.
     pub(crate) hello: Duration,
-    /// The number of dials per thousand that fail at random.
+    /// The number of attempts per thousand that fail at random.
     pub(crate) failures_per_mille: usize,
     /// The maximum time for which streams keep a released connection open.
     pub(crate) linger: Duration,
@@ -207,7 +207,7 @@ impl Default for Setup {
             crash_noticed: seconds(5),
             loss_noticed: seconds(1),
             latency: millis(20),
-            dial_timeout: seconds(5),
+            attempt_timeout: seconds(5),
             hello: millis(20),
             failures_per_mille: 0,
             linger: seconds(2),
@@ -348,10 +348,10 @@ impl World {
                 own_count,
                 self.setup.limits.clone(),
             ),
-            dialling: BTreeMap::new(),
+            connecting: BTreeMap::new(),
             connections: BTreeMap::new(),
-            dials_directed: 0,
-            dials_configured: 0,
+            attempts_directed: 0,
+            attempts_configured: 0,
             duplicates: 0,
             wakes: 0,
             wake: None,

@@ -1,12 +1,12 @@
-//! Agents prefer near proxies. Each agent is simulated alone, with dials that end at once.
+//! Agents prefer near proxies. Each agent is simulated alone, with attempts that end at once.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use mesh_proto::name::{Generation, NodeName};
 use mesh_proto::pool::{
-    Action, DialDestination, Limits, Member, MemberState, Pool, ReachedProxy, RoundTrips, Verdict,
-    rank,
+    Action, AttemptDestination, Limits, Member, MemberState, Pool, ReachedProxy, RoundTrips,
+    Verdict, rank,
 };
 use mesh_proto::time::Time;
 use mesh_proto::tracker::LeaseId;
@@ -49,7 +49,7 @@ struct Agent {
     /// Each sample is longer by up to this time.
     jitter: Duration,
     connections: BTreeMap<LeaseId, usize>,
-    dials: usize,
+    attempts: usize,
     probes: Vec<(Time, usize)>,
     next_list: Time,
 }
@@ -72,7 +72,7 @@ impl Agent {
             rng: Rng(number as u64),
             jitter: Duration::ZERO,
             connections: BTreeMap::new(),
-            dials: 0,
+            attempts: 0,
             probes: Vec::new(),
             next_list: Time::ZERO,
         }
@@ -123,11 +123,11 @@ impl Agent {
         self.pool.measured(self.now, lease, round_trips);
     }
 
-    fn dial(&mut self, lease: LeaseId, whom: DialDestination) {
-        self.dials += 1;
+    fn attempt(&mut self, lease: LeaseId, whom: AttemptDestination) {
+        self.attempts += 1;
         let index = match whom {
-            DialDestination::Configured { .. } => self.first,
-            DialDestination::Directed { proxy, .. } => self.index(&proxy),
+            AttemptDestination::Configured { .. } => self.first,
+            AttemptDestination::Directed { proxy, .. } => self.index(&proxy),
         };
         if !self.answers(index) {
             return self.pool.failed(self.now, lease, &mut self.rng);
@@ -159,7 +159,7 @@ impl Agent {
                 }
             }
             match self.pool.poll(self.now) {
-                Some(Action::Dial { lease, whom }) => self.dial(lease, whom),
+                Some(Action::Connect { lease, whom }) => self.attempt(lease, whom),
                 Some(Action::LetGo { lease, .. }) => self.close(lease),
                 None => self.probe_or_wait(end),
             }
@@ -244,7 +244,7 @@ fn without_rebalancing_an_agent_neither_probes_nor_moves() {
     agent.pool.set_rebalancing(false);
     agent.run_for(60 * MINUTE);
     assert_eq!(agent.places(), [120]);
-    assert_eq!((agent.dials, agent.probes.len()), (1, 0));
+    assert_eq!((agent.attempts, agent.probes.len()), (1, 0));
 }
 
 #[test]
@@ -318,14 +318,14 @@ fn a_day_with_jitter_and_load_causes_no_move() {
         let mut agent = Agent::new(number, place, count, &zones(&[0, 120, 300], 3));
         agent.jitter = millis(10);
         agent.run_for(30 * MINUTE);
-        let before = (agent.connected(), agent.dials);
+        let before = (agent.connected(), agent.attempts);
         for _ in 0..25 {
             agent.jitter = millis(400);
             agent.run_for(5 * MINUTE);
             agent.jitter = millis(10);
             agent.run_for(55 * MINUTE);
         }
-        assert_eq!((agent.connected(), agent.dials), before, "a{number}");
+        assert_eq!((agent.connected(), agent.attempts), before, "a{number}");
         assert!(agent.probes.len() <= 10, "{:?}", agent.probes);
     }
 }

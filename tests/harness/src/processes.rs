@@ -185,7 +185,7 @@ impl Fleet {
             .listen("quic", proxy.quic)
     }
 
-    /// Begins the config of an agent that dials `proxies`.
+    /// Begins the config of an agent that connects to `proxies`.
     pub fn agent(&self, name: &str, proxies: &[SocketAddr]) -> NodeBuilder<'_> {
         self.node(Kind::Agent, name)
             .addresses("agent", "proxies", proxies)

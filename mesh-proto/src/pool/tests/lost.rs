@@ -26,7 +26,7 @@ fn failed_probes(pool: &mut Pool, lease: LeaseId, seconds: std::ops::Range<u64>)
 }
 
 #[test]
-fn a_lost_proxy_is_dialled_when_it_answers_a_probe() {
+fn a_lost_proxy_is_tried_when_it_answers_a_probe() {
     let (mut pool, lease) = after_loss(None, gone(1));
     failed_probes(&mut pool, lease, 10..600);
     assert_eq!(pool.counts(at(600)).desired, 1);

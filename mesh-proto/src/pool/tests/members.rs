@@ -153,7 +153,7 @@ fn times_to_live_are_bounded() {
         let (mut pool, _) = connected(None, 1, 1);
         let ignored = pool.members(at(10), None, vec![with_ttl(ttl)]);
         assert_eq!(ignored.get(Ignored::Ttl), u64::from(ttl != until));
-        let in_progress = dials(&mut pool, at(10));
+        let in_progress = attempts(&mut pool, at(10));
         assert_eq!(in_progress.len(), 1);
         pool.failed(at(10), in_progress[0].0, &mut Longest);
         assert!(pool.tracker().tracked().any(|name| &**name == "proxy-1"));
@@ -172,7 +172,7 @@ fn times_to_live_are_bounded() {
 }
 
 #[test]
-fn members_without_addresses_are_dialled_through_the_balancer() {
+fn members_without_addresses_are_reached_through_the_balancer() {
     for addresses in [vec![], vec![String::new()]] {
         let (mut pool, _) = connected(None, 1, 1);
         pool.members(
@@ -192,7 +192,7 @@ fn members_without_addresses_are_dialled_through_the_balancer() {
         None,
         Limits::default(),
     );
-    assert_eq!(poll(&mut pool, at(0)), [], "there is no address to dial");
+    assert_eq!(poll(&mut pool, at(0)), [], "there is no address to try");
 }
 
 #[test]
@@ -205,7 +205,7 @@ fn members_are_bounded() {
     let view = vec![member(max), member(1), member(max + 1)];
     assert_eq!(over(&mut pool, at(1), view), 2);
     assert_eq!(pool.tracker().want(), max);
-    let in_progress = dials(&mut pool, at(1));
+    let in_progress = attempts(&mut pool, at(1));
     assert_eq!(in_progress.len(), 4);
     // A proxy that answers is added above the limit.
     keep(&mut pool, at(1), in_progress[0].0, reached(max));
@@ -273,29 +273,32 @@ fn ignored_entries_are_counted() {
     assert_eq!(known.addresses, ["proxy-1:7443"]);
 }
 
-/// Repeated reports of restarts do not cause a dial each.
+/// Repeated reports of restarts do not cause one attempt each.
 #[test]
-fn repeated_restarts_do_not_cause_repeated_dials() {
+fn repeated_restarts_do_not_cause_repeated_attempts() {
     let (mut pool, _) = connected(None, 1, 2);
-    let mut dialled = 0;
+    let mut attempt_count = 0;
     for epoch in 2..1_000 {
         let now = at(0) + Duration::from_millis(100) * u32::try_from(epoch).unwrap();
         let restarted = Member { epoch, ..member(1) };
         pool.members(now, None, vec![restarted]);
-        for (lease, whom) in dials(&mut pool, now) {
-            dialled += usize::from(whom.is_some());
+        for (lease, whom) in attempts(&mut pool, now) {
+            attempt_count += usize::from(whom.is_some());
             pool.failed(now, lease, &mut Longest);
         }
     }
     // In 100 s the failures are reset four times, and each time the waits begin with 500 ms.
-    assert!((8..=28).contains(&dialled), "{dialled} dials");
+    assert!(
+        (8..=28).contains(&attempt_count),
+        "{attempt_count} attempts"
+    );
 }
 
-/// A proxy whose entries expire at once is not dialled more often than others.
+/// A proxy whose entries expire at once is not tried more often than others.
 #[test]
 fn a_zero_time_to_live_does_not_bypass_the_backoff() {
     let (mut pool, _) = connected(None, 1, 1);
-    let mut dialled = 0;
+    let mut attempt_count = 0;
     for step in 0..3_000 {
         let now = at(0) + Duration::from_millis(100) * step;
         let brief = Member {
@@ -303,19 +306,22 @@ fn a_zero_time_to_live_does_not_bypass_the_backoff() {
             ..member(1)
         };
         pool.members(now, None, vec![brief]);
-        for (lease, whom) in dials(&mut pool, now) {
-            dialled += usize::from(whom.is_some());
+        for (lease, whom) in attempts(&mut pool, now) {
+            attempt_count += usize::from(whom.is_some());
             pool.failed(now, lease, &mut Longest);
         }
     }
-    assert!((5..25).contains(&dialled), "{dialled} dials in 300 s");
+    assert!(
+        (5..25).contains(&attempt_count),
+        "{attempt_count} attempts in 300 s"
+    );
 }
 
-/// Two proxies that repeatedly report different states of a third do not cause a dial per report.
+/// Two proxies that repeatedly report different states of a third do not cause an attempt per report.
 #[test]
-fn contradictory_reports_do_not_cause_repeated_dials() {
+fn contradictory_reports_do_not_cause_repeated_attempts() {
     let (mut pool, _) = connected(None, 1, 2);
-    let mut dialled = 0;
+    let mut attempt_count = 0;
     for second in 0..100 {
         let moved = Member {
             addresses: vec!["elsewhere:1".to_owned()],
@@ -323,19 +329,19 @@ fn contradictory_reports_do_not_cause_repeated_dials() {
         };
         for view in [gone(1), member(1), moved, member(1)] {
             pool.members(at(second), None, vec![view]);
-            for (lease, whom) in dials(&mut pool, at(second)) {
-                dialled += usize::from(whom.is_some());
+            for (lease, whom) in attempts(&mut pool, at(second)) {
+                attempt_count += usize::from(whom.is_some());
                 pool.failed(at(second), lease, &mut Longest);
             }
         }
     }
-    assert!(dialled < 12, "{dialled} dials in 100 s");
+    assert!(attempt_count < 12, "{attempt_count} attempts in 100 s");
 }
 
 #[test]
 fn a_restart_resets_the_backoff() {
     let (mut pool, _) = connected(None, 1, 2);
-    let (lease, _) = dials(&mut pool, at(0))[0];
+    let (lease, _) = attempts(&mut pool, at(0))[0];
     pool.failed(at(0), lease, &mut Longest);
     assert_eq!(whom(&mut pool, at(0)), [None]);
     pool.members(
@@ -349,9 +355,9 @@ fn a_restart_resets_the_backoff() {
     assert_eq!(pool.counts(at(0)).cooling, 0);
 }
 
-/// Changes that reach the whole fleet at the same time do not cause dials at once.
+/// Changes that reach the whole fleet at the same time do not cause attempts at once.
 #[test]
-fn dials_after_changes_are_spread() {
+fn attempts_after_changes_are_spread() {
     let spread = SECOND * 100;
     for (what, change) in [
         ("a new proxy", member(5)),
@@ -376,9 +382,9 @@ fn dials_after_changes_are_spread() {
         pool.members(at(10), Some(leases[0]), vec![change.clone()]);
         let delay = rendezvous::delay(&pool.agent, &change.name, change.epoch, spread);
         assert!(delay > SECOND);
-        assert_eq!(dials(&mut pool, at(10)), [], "{what}");
-        assert_eq!(dials(&mut pool, at(10) + (delay - SECOND)), [], "{what}");
-        assert_eq!(dials(&mut pool, at(10) + delay).len(), 1, "{what}");
+        assert_eq!(attempts(&mut pool, at(10)), [], "{what}");
+        assert_eq!(attempts(&mut pool, at(10) + (delay - SECOND)), [], "{what}");
+        assert_eq!(attempts(&mut pool, at(10) + delay).len(), 1, "{what}");
     }
     // Other proxies report that one is gone or draining before its own connection does.
     for change in [gone(0), draining(0)] {
@@ -386,15 +392,15 @@ fn dials_after_changes_are_spread() {
         pool.announced(None, None, spread);
         pool.members(at(10), Some(leases[1]), vec![change]);
         let delay = rendezvous::delay(&pool.agent, &name(0), 1, spread);
-        assert_eq!(dials(&mut pool, at(10)), []);
-        assert_eq!(dials(&mut pool, at(10) + delay).len(), 1);
+        assert_eq!(attempts(&mut pool, at(10)), []);
+        assert_eq!(attempts(&mut pool, at(10) + delay).len(), 1);
     }
 }
 
 #[test]
 fn a_proxy_that_answers_is_alive() {
     let (mut pool, leases) = connected(None, 1, 2);
-    let directed = dials(&mut pool, at(0))[0].0;
+    let directed = attempts(&mut pool, at(0))[0].0;
     pool.members(at(0), Some(leases[0]), vec![gone(1)]);
     assert_eq!(pool.tracker().want(), 1);
     keep(&mut pool, at(1), directed, reached(1));

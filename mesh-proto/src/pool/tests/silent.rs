@@ -5,7 +5,7 @@ use super::*;
 /// Returns a pool that knows so many proxies, and whose one connection to the first has fallen silent after 10 s.
 fn fallen_silent(proxies: usize, spread: Duration) -> (Pool, LeaseId) {
     let mut pool = pool(Some(1));
-    let lease = dials(&mut pool, at(0))[0].0;
+    let lease = attempts(&mut pool, at(0))[0].0;
     pool.connected(at(0), lease, reached(0), &mut Longest);
     pool.members(at(0), Some(lease), (0..proxies).map(member).collect());
     pool.announced(Some(lease), None, spread);
@@ -16,7 +16,7 @@ fn fallen_silent(proxies: usize, spread: Duration) -> (Pool, LeaseId) {
 #[test]
 fn another_proxy_is_preferred_and_the_connection_stays() {
     let (mut pool, _) = fallen_silent(2, Duration::ZERO);
-    let (next, proxy) = dials(&mut pool, at(10))[0];
+    let (next, proxy) = attempts(&mut pool, at(10))[0];
     assert_eq!(proxy, Some(1));
     assert_eq!(pool.take_fallback(next).as_deref(), Some("balancer:7443"));
     pool.connected(at(10), next, reached(1), &mut Longest);
@@ -26,7 +26,7 @@ fn another_proxy_is_preferred_and_the_connection_stays() {
 }
 
 #[test]
-fn an_answer_within_the_spread_causes_no_dial() {
+fn an_answer_within_the_spread_causes_no_attempt() {
     let (mut pool, lease) = fallen_silent(2, 5 * SECOND);
     assert_eq!(poll(&mut pool, at(14)), []);
     pool.answered(at(14), lease);
@@ -37,7 +37,7 @@ fn an_answer_within_the_spread_causes_no_dial() {
 #[test]
 fn a_replaced_connection_that_answers_may_finish_its_streams() {
     let (mut pool, lease) = fallen_silent(1, Duration::ZERO);
-    let next = dials(&mut pool, at(10))[0].0;
+    let next = attempts(&mut pool, at(10))[0].0;
     assert_eq!(
         pool.connected(at(10), next, reached(0), &mut Longest),
         Verdict::Keep
@@ -50,9 +50,9 @@ fn a_replaced_connection_that_answers_may_finish_its_streams() {
 }
 
 #[test]
-fn dials_from_an_outage_begin_anew_when_their_proxy_returns() {
+fn attempts_from_an_outage_begin_anew_when_their_proxy_returns() {
     let (mut pool, lease) = fallen_silent(1, 3 * SECOND);
-    let during = dials(&mut pool, at(13))[0].0;
+    let during = attempts(&mut pool, at(13))[0].0;
     assert_eq!(pool.reset_by_proxy(at(15), lease, &mut Longest), [during]);
     pool.closed(at(15), lease, &mut Longest);
     pool.failed(at(15), during, &mut Longest);
@@ -61,17 +61,17 @@ fn dials_from_an_outage_begin_anew_when_their_proxy_returns() {
 }
 
 #[test]
-fn a_dial_to_another_proxy_continues_after_a_reset() {
+fn an_attempt_to_another_proxy_continues_after_a_reset() {
     let (mut pool, lease) = fallen_silent(2, 3 * SECOND);
-    let other = dials(&mut pool, at(13))[0].0;
+    let other = attempts(&mut pool, at(13))[0].0;
     assert_eq!(pool.reset_by_proxy(at(13), lease, &mut Longest), []);
     keep(&mut pool, at(13), other, reached(1));
 }
 
 #[test]
-fn waiting_streams_keep_their_dial_after_a_reset() {
+fn waiting_streams_keep_their_attempt_after_a_reset() {
     let (mut pool, lease) = fallen_silent(1, 3 * SECOND);
-    let during = dials(&mut pool, at(13))[0].0;
+    let during = attempts(&mut pool, at(13))[0].0;
     pool.set_urgent(true);
     assert_eq!(pool.reset_by_proxy(at(15), lease, &mut Longest), []);
     keep(&mut pool, at(16), during, reached(0));

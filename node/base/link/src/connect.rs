@@ -36,7 +36,7 @@ use tokio::sync::Notify;
 
 pub use self::error::{ConnectError, ConnectErrorKind};
 pub use self::error::{HandshakeError, REFUSED_BY_CLOCK};
-pub use self::handshake::Dialled;
+pub use self::handshake::OutgoingConnection;
 pub use self::remembered::RememberedAddresses;
 pub use self::remote::{AddressUse, Remote};
 pub use self::replacement::{
@@ -78,7 +78,7 @@ pub struct Connector<'a> {
     pub remote: Remote,
     /// If set, only the proxy of this name is accepted.
     pub proxy: Option<&'a NodeName>,
-    /// The endpoint from which UDP is dialled. Without it, each handshake has a new port, so that a load balancer that
+    /// The endpoint for connections over UDP. Without it, each handshake has a new port, so that a load balancer that
     /// hashes ports can select another proxy.
     pub listener: Option<&'a Endpoint>,
     /// The node's config, with the packet size limited to that of the route to `remote`.
@@ -249,8 +249,8 @@ where
     }
 }
 
-/// Closes the connection of an endpoint that only dials, unless it has ended, and waits until the proxy is
-/// notified. Otherwise, the proxy would keep the connection until its timeout.
+/// Closes the connection of a client endpoint, unless it has ended, and waits until the proxy is notified. Otherwise,
+/// the proxy would keep the connection until its timeout.
 pub async fn close(endpoint: &Endpoint, code: CloseCode, reason: &str) {
     endpoint.close(code.code().into(), reason.as_bytes());
     let _ = tokio::time::timeout(CLOSE_GRACE, endpoint.wait_idle()).await;

@@ -43,9 +43,9 @@ impl TrustChange {
 /// The role of the peer in the TLS handshake.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Side {
-    /// The peer dialled.
+    /// The peer opened the connection.
     Client,
-    /// The peer was dialled.
+    /// This node opened the connection.
     Server,
 }
 

@@ -4,7 +4,7 @@
 //! connection. TCP recovers losses and finds the rate. QUIC has no congestion window here: it builds packets only when
 //! the WebSocket accepts them, so that small requests overtake bulk data.
 //!
-//! The connection outlives its WebSocket: see [`WebSocketEndpoint::redial_with`] and [`WebSocketEndpoint::replace`].
+//! The connection outlives its WebSocket: see [`WebSocketEndpoint::reconnect_with`] and [`WebSocketEndpoint::replace`].
 
 mod framing;
 mod socket;
@@ -21,7 +21,7 @@ pub use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 pub use tokio_tungstenite::tungstenite::protocol::Role;
 
 pub use self::framing::WebSocket;
-use self::socket::{Redial, WebSocketTransport};
+use self::socket::{Reconnect, WebSocketTransport};
 use crate::driver::{Connecting, ServerConfigs};
 use crate::endpoint::{self, Shard};
 use crate::keys::EndpointKeys;
@@ -86,21 +86,21 @@ impl WebSocketEndpoint {
     }
 
     /// Lets an authenticated `connection` wait for [`Self::replace`] when its WebSocket breaks. A WebSocket that
-    /// delivers nothing for `silence` is closed, so that the dialer replaces it.
+    /// delivers nothing for `silence` is closed, so that the client replaces it.
     pub fn await_replacements(&self, connection: &Connection, silence: Duration) {
         self.socket.keep_alive(connection, silence, None);
     }
 
-    /// Calls `dial` when the WebSocket of `connection` breaks, or delivers nothing for `silence`. If `dial` returns
+    /// Calls `connect` when the WebSocket of `connection` breaks, or delivers nothing for `silence`. If `connect` returns
     /// `None`, the connection ends as after a stateless reset.
-    pub fn redial_with(
+    pub fn reconnect_with(
         &self,
         connection: &Connection,
         silence: Duration,
-        dial: impl Fn() -> BoxFuture<'static, Option<WebSocket>> + Send + 'static,
+        connect: impl Fn() -> BoxFuture<'static, Option<WebSocket>> + Send + 'static,
     ) {
         self.socket
-            .keep_alive(connection, silence, Some(Redial::new(Box::new(dial))));
+            .keep_alive(connection, silence, Some(Reconnect::new(Box::new(connect))));
     }
 
     /// Continues the connection on another WebSocket, and closes the previous one.

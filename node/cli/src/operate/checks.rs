@@ -1,6 +1,6 @@
 //! `mesh doctor`: checks a host before or while a node runs on it.
 //!
-//! It uses the node's config and dials like the node, but marks its connections as checks, so that proxies do not
+//! It uses the node's config and connects like the node, but marks its connections as checks, so that proxies do not
 //! register it as the node.
 //!
 //! | file | content |
@@ -13,15 +13,15 @@
 //! | `path.rs` | the path to one address: handshake, clock, packet size, load balancer |
 //! | `transport.rs` | UDP and WebSocket to one address, and TCP BBR |
 //! | `processes.rs` | the processes that are connected under an agent's name |
-//! | `dial.rs` | test connections |
+//! | `prober.rs` | test connections |
 
 mod access;
-mod dial;
 mod host;
 mod ipv6;
 mod names;
 mod path;
 mod ports;
+mod prober;
 mod processes;
 mod transport;
 
@@ -36,11 +36,11 @@ use mesh_proto::remedy::Remedy;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::access::check_access;
-use self::dial::Prober;
 pub(crate) use self::host::OpenFiles;
 pub(crate) use self::host::probe;
 pub(crate) use self::ipv6::{IPV6_CHECK, check_ipv6};
 pub(crate) use self::names::{ANY_LABEL, check_public_name};
+use self::prober::Prober;
 pub(crate) use self::processes::connected_processes;
 
 /// Maximum number of concurrent checks of addresses.

@@ -119,7 +119,7 @@ pub async fn run(context: Arc<PoolContext>, mut config: Arc<AgentSpec>) {
         drop(before);
         evidence.config_version.store(version, Ordering::Release);
 
-        // Before the first connection, the pool itself dials the configured addresses and reports their failure. The
+        // Before the first connection, the pool itself tries the configured addresses and reports their failure. The
         // version counts notifications, and the first one is for that connection.
         let has_connected = evidence.changes.version() > 0;
         let is_failing = context.problems.kinds().contains(PROBLEM);
@@ -163,13 +163,13 @@ fn may_lose_proxies(before: &AgentSpec, now: &AgentSpec) -> bool {
             .has_authorities_of(&before.common.credentials)
 }
 
-/// Waits for `grace`, and then dials the configured addresses, as a new process would, until a proxy answers. Returns
+/// Waits for `grace`, and then tries the configured addresses, as a new process would, until a proxy answers. Returns
 /// that proxy. Each failure is reported as a problem.
 async fn check_until_reached(context: &PoolContext, grace: Duration) -> NodeName {
     tokio::time::sleep(grace).await;
     let mut wait = RETRY_MIN;
     loop {
-        // The check waits for a connection. Without one, the pool itself dials these addresses and reports the failure.
+        // The check waits for a connection. Without one, the pool itself tries these addresses and reports the failure.
         let _ = context
             .connections
             .count()

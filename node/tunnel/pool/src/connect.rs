@@ -1,4 +1,4 @@
-//! One attempt to connect to a proxy: resolves addresses, dials them, and exchanges hellos.
+//! One attempt to connect to a proxy: resolves addresses, tries them, and exchanges hellos.
 //!
 //! The pool calls [`connect()`] for a connection that registers the agent, and [`measure`] for a *probe*, which only
 //! measures the round trip and closes again. The agent may also be a *tunnel*: a proxy that connects to another cluster
@@ -23,8 +23,9 @@ use futures_util::stream::FuturesUnordered;
 use mesh_api::expiry::Lifetime;
 use mesh_config::AgentSpec;
 use mesh_link::connect::{
-    self, AddressUse, ClientRole, ConnectError, ConnectErrorKind, Connector, Dialled, FrameStream,
-    HandshakeCertificates, HandshakeError, REFUSED_BY_CLOCK, Remote, fingerprint,
+    self, AddressUse, ClientRole, ConnectError, ConnectErrorKind, Connector, FrameStream,
+    HandshakeCertificates, HandshakeError, OutgoingConnection, REFUSED_BY_CLOCK, Remote,
+    fingerprint,
 };
 use mesh_link::denied;
 use mesh_link::quic::endpoint::EndpointParts;
@@ -44,7 +45,7 @@ use self::addresses::resolve_new;
 use super::{PoolContext, PoolOwner};
 
 /// The longest duration of one attempt, in multiples of `quic.handshake_timeout`, so that a proxy with many
-/// unresponsive addresses does not delay dials of other proxies.
+/// unresponsive addresses does not delay the attempts to connect to other proxies.
 const ATTEMPT_TIMEOUTS: u32 = 4;
 
 /// The time limit for the exchange of deny lists with a denied proxy.
@@ -52,7 +53,7 @@ const DENIED_EXCHANGE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A connection on which the proxy's hello has arrived. The proxy has registered the agent, and may open streams.
 pub(super) struct NewProxyConnection {
-    pub(super) dialled: Dialled,
+    pub(super) outgoing: OutgoingConnection,
     /// The address that has answered.
     pub(super) remote: Remote,
     /// The control stream, positioned after the proxy's hello.
@@ -77,7 +78,7 @@ pub(super) struct FailedAttempt {
     /// is unfit for that, because it may contain the current time if a certificate has expired.
     pub(super) cause: String,
     /// If a proxy has answered, but the attempt does not accept it: the `host:port` at which it has answered. That may
-    /// be a load balancer, which the caller can dial again.
+    /// be a load balancer, which the caller can try again.
     pub(super) unwanted_at: Option<String>,
     /// Whether the address is not configured, but remembered from an earlier connection. Its failure must not hide
     /// that of a configured address.
@@ -170,7 +171,7 @@ async fn greet_if_accepted(
     credentials: &Credentials,
     accepts: &(dyn Fn(&NodeName) -> bool + Sync),
 ) -> Result<NewProxyConnection, FailedAttempt> {
-    match identity::identity(&pending.dialled.connection) {
+    match identity::identity(&pending.outgoing.connection) {
         Ok(reached) if !accepts(&reached.name) => Err(pending.decline(&reached.name).await),
         // If the certificate has no valid identity, `greet` fails with that error.
         Ok(_) | Err(_) => pending.greet(context, owner, credentials).await,
@@ -223,7 +224,7 @@ pub(super) async fn exchange_denials(
     let connector = connector(context, &config, authority.as_ref(), remote);
     let until = Instant::now() + config.common.quic.handshake_timeout;
     let pending = PendingProxyConnection::establish(context, connector, until).await?;
-    match identity::identity(&pending.dialled.connection) {
+    match identity::identity(&pending.outgoing.connection) {
         Ok(reached) if unwanted == Some(&reached.name) => Err(pending.decline(&reached.name).await),
         Ok(_) | Err(_) => pending.exchange_denials(context).await,
     }
@@ -317,7 +318,7 @@ async fn attempt<'a, T, F: Future<Output = Result<T, FailedAttempt>>>(
 /// leaves the connection open.
 struct PendingProxyConnection<'a> {
     connector: Connector<'a>,
-    dialled: Dialled,
+    outgoing: OutgoingConnection,
     /// The deadline for the hello.
     until: Instant,
 }
@@ -334,7 +335,7 @@ impl<'a> PendingProxyConnection<'a> {
             return Err(FailedAttempt::at(&connector, &connector.timed_out()));
         }
         let remote = &connector.remote;
-        let dialled = connector
+        let outgoing = connector
             .connect(until)
             .await
             .map_err(|error| match error {
@@ -347,24 +348,26 @@ impl<'a> PendingProxyConnection<'a> {
 
         // The proxy may have a newer certificate than on the connections that are already open to it. If that
         // certificate is denied, those connections must end too, so each records it, and checks the deny list again.
-        if let Ok(proxy) = identity::identity(&dialled.connection) {
+        if let Ok(proxy) = identity::identity(&outgoing.connection) {
             for earlier in context.connections.of(&proxy.name) {
-                earlier.quic.record_successor(&dialled.connection);
+                earlier.quic.record_successor(&outgoing.connection);
                 earlier.enforce_denial(&context.config());
             }
         }
 
-        if let Err(why) = denied::check_connection(&context.config(), &dialled.connection) {
+        if let Err(why) = denied::check_connection(&context.config(), &outgoing.connection) {
             // The proxy may have the record that lifts its denial, which a later attempt then benefits from.
-            let exchange = context.denials.exchange(&dialled.connection, Scope::Signed);
+            let exchange = context
+                .denials
+                .exchange(&outgoing.connection, Scope::Signed);
             let _ = timeout(DENIED_EXCHANGE_TIMEOUT, Box::pin(exchange)).await;
-            connect::close(&dialled.endpoint, CloseCode::Untrusted, &why).await;
+            connect::close(&outgoing.endpoint, CloseCode::Untrusted, &why).await;
             let message = format!("rejected the proxy at {remote}: {why}");
             return Err(FailedAttempt::new(ConnectErrorKind::Untrusted, message));
         }
         Ok(Self {
             connector,
-            dialled,
+            outgoing,
             until,
         })
     }
@@ -372,7 +375,7 @@ impl<'a> PendingProxyConnection<'a> {
     /// Requests the proxy's round trips to its peers, and closes the connection. For such a probe, the proxy neither
     /// registers the agent nor logs a warning.
     async fn probe(self) -> Result<(NodeName, RoundTrips), FailedAttempt> {
-        let connection = &self.dialled.connection;
+        let connection = &self.outgoing.connection;
         let open = frames::encode(&Open::Control(OpenControl::probe()))
             .map_err(|error| FailedAttempt::at(&self.connector, &ConnectError::protocol(error)))?;
         let result = match timeout_at(self.until, FrameStream::request(connection, &open)).await {
@@ -389,16 +392,16 @@ impl<'a> PendingProxyConnection<'a> {
             Ok((reached.name, round_trips))
         });
         let result = result.map_err(|error| FailedAttempt::at(&self.connector, &error));
-        connect::close(&self.dialled.endpoint, CloseCode::Done, "").await;
+        connect::close(&self.outgoing.endpoint, CloseCode::Done, "").await;
         result
     }
 
     /// Merges the signed records of the deny lists, and closes the connection.
     async fn exchange_denials(self, context: &PoolContext) -> Result<(), FailedAttempt> {
         let denials = &context.denials;
-        let exchange = denials.exchange(&self.dialled.connection, Scope::Signed);
+        let exchange = denials.exchange(&self.outgoing.connection, Scope::Signed);
         let is_complete = exchange.await;
-        connect::close(&self.dialled.endpoint, CloseCode::Done, "").await;
+        connect::close(&self.outgoing.endpoint, CloseCode::Done, "").await;
         let failed = || FailedAttempt::new(ConnectErrorKind::Failed, "the exchange failed".into());
         is_complete.then_some(()).ok_or_else(failed)
     }
@@ -422,7 +425,7 @@ impl<'a> PendingProxyConnection<'a> {
         owner: &dyn PoolOwner,
         credentials: &Credentials,
     ) -> Result<NewProxyConnection, FailedAttempt> {
-        let connection = &self.dialled.connection;
+        let connection = &self.outgoing.connection;
         let remote = &self.connector.remote;
         let services = owner.announced_services();
         let failing = owner.failing_services();
@@ -446,7 +449,7 @@ impl<'a> PendingProxyConnection<'a> {
                     certificates: HandshakeCertificates::new(fingerprint(credentials), connection),
                     lifetime: Lifetime::of(credentials),
                     remote: remote.clone(),
-                    dialled: self.dialled,
+                    outgoing: self.outgoing,
                     control,
                     hello,
                     services,
@@ -486,7 +489,7 @@ impl<'a> PendingProxyConnection<'a> {
         if failed.kind == ConnectErrorKind::Timeout {
             context.transports.stalled(connection);
         }
-        connect::close(&self.dialled.endpoint, CloseCode::Done, "").await;
+        connect::close(&self.outgoing.endpoint, CloseCode::Done, "").await;
         Err(failed)
     }
 }

@@ -1,7 +1,7 @@
 //! Fetches the cluster's deny list from a proxy other than the one that the agent has.
 //!
-//! A revoked proxy withholds the record that denies it, and may claim to be the only proxy. The agent therefore dials
-//! its configured addresses itself: about once an hour, and soon after its start if it has a single proxy.
+//! A revoked proxy withholds the record that denies it, and may claim to be the only proxy. The agent therefore
+//! connects to its configured addresses itself: about once an hour, and soon after its start if it has a single proxy.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -20,12 +20,13 @@ const START_DELAY: Duration = Duration::from_secs(10);
 
 const INTERVAL: RangeInclusive<Duration> = Duration::from_mins(45)..=Duration::from_mins(55);
 
-/// The fewest dials before a check gives up. A load balancer may choose another proxy for each source port.
-const DIALS_MIN: usize = 4;
+/// The fewest connection attempts before a check gives up. A load balancer may choose another proxy for each source
+/// port.
+const ATTEMPTS_MIN: usize = 4;
 
-const DIALS_MAX: usize = 32;
+const ATTEMPTS_MAX: usize = 32;
 
-/// The configured addresses that a check dials.
+/// The configured addresses that a check tries.
 #[derive(Clone, Copy)]
 enum Addresses {
     /// Each without a connection, once. A fleet that starts must not repeat its handshakes at a cluster's only proxy.
@@ -59,7 +60,7 @@ async fn check_repeatedly(context: &PoolContext) {
     }
 }
 
-/// Waits for a connection. Without one, the pool itself dials the configured addresses.
+/// Waits for a connection. Without one, the pool itself tries the configured addresses.
 async fn connected(context: &PoolContext) {
     let mut count = context.connections.count();
     let _ = count.wait_for(|count| *count > 0).await;
@@ -73,7 +74,7 @@ fn only_proxy(context: &PoolContext) -> Option<NodeName> {
     is_only.then(|| proxy.clone())
 }
 
-/// Dials one address after the other, until an exchange has succeeded. If the agent has a single proxy, that one does
+/// Tries one address after the other, until an exchange has succeeded. If the agent has a single proxy, that one does
 /// not count. If it has several, any proxy does, because they may be all that the cluster has.
 async fn check(context: &PoolContext, addresses: Addresses) {
     let only = only_proxy(context);
@@ -89,13 +90,13 @@ async fn check(context: &PoolContext, addresses: Addresses) {
     };
     remotes.sort_by_key(is_in_use);
 
-    let dials = match addresses {
+    let attempts = match addresses {
         Addresses::Unused => remotes
             .partition_point(|remote| !is_in_use(remote))
-            .min(DIALS_MAX),
-        Addresses::All => remotes.len().clamp(DIALS_MIN, DIALS_MAX),
+            .min(ATTEMPTS_MAX),
+        Addresses::All => remotes.len().clamp(ATTEMPTS_MIN, ATTEMPTS_MAX),
     };
-    for remote in remotes.iter().cycle().take(dials) {
+    for remote in remotes.iter().cycle().take(attempts) {
         match connect::exchange_denials(context, remote.clone(), only.as_ref()).await {
             Ok(()) => return,
             Err(failed) => {

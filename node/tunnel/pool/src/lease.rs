@@ -4,9 +4,9 @@
 //! and close. [`PoolState`] puts it behind a lock, and supplies its time and randomness. The *driver*, [`crate::run`],
 //! polls it for actions.
 //!
-//! A *lease* is the state machine's permission for one attempt to connect (a *dial*). If the attempt succeeds, the same
-//! lease identifies the connection. A lease that is never returned would count as a dial or a connection forever. So
-//! the task of a connection holds it as a [`Lease`], reports all events through that guard, and returns the lease by
+//! A *lease* is the state machine's permission for one connection attempt. If the attempt succeeds, the same lease
+//! identifies the connection. A lease that is never returned would count as an attempt or a connection forever. So the
+//! task of a connection holds it as a [`Lease`], reports all events through that guard, and returns the lease by
 //! dropping it.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -196,7 +196,8 @@ impl PoolState {
         }
     }
 
-    /// Returns the time window over which all agents spread their dials, so that they do not reconnect at once.
+    /// Returns the time window over which all agents spread their connection attempts, so that they do not reconnect at
+    /// once.
     pub(super) fn spread(&self) -> Duration {
         self.lock().pool.spread()
     }
@@ -255,7 +256,7 @@ impl PoolState {
         self.should_warn(address, kind, cause)
     }
 
-    /// Resets the failures of `proxy`, dialled as `address`, after a connection was open for a while, so that the next
+    /// Resets the failures of `proxy`, reached at `address`, after a connection was open for a while, so that the next
     /// one is a warning again. This affects only the log, and not the state machine.
     pub(super) fn mark_settled(&self, address: &str, proxy: &NodeName) {
         let mut inner = self.lock();
@@ -415,10 +416,10 @@ impl Lease {
     /// same time.
     pub(super) fn reset_by_proxy(&self) {
         let state = &self.state;
-        for dial in state.step(|pool, now, jitter| pool.reset_by_proxy(now, self.id, jitter)) {
-            tracing::trace!(target: LOG_TARGET, lease = dial.get(), reset_lease = self.id.get(), "abandoning an attempt, because a proxy has restarted");
+        for attempt in state.step(|pool, now, jitter| pool.reset_by_proxy(now, self.id, jitter)) {
+            tracing::trace!(target: LOG_TARGET, lease = attempt.get(), reset_lease = self.id.get(), "abandoning an attempt, because a proxy has restarted");
             // An attempt ends on any release, so the reason does not matter.
-            state.release(dial, ReleaseReason::Surplus);
+            state.release(attempt, ReleaseReason::Surplus);
         }
     }
 

@@ -1,12 +1,12 @@
 //! Keeps an agent connected to its proxies.
 //!
-//! The state machine [`mesh_proto::pool`] decides which proxy to dial, when, and which connection to release. This
-//! crate is its *driver*: [`run`] polls it, and starts a task for each dial. That task connects, serves the connection,
-//! and reports to the state machine.
+//! The state machine [`mesh_proto::pool`] decides which proxy to connect to, when to do so, and which connection to
+//! release. This crate is its *driver*: [`run`] polls it, and starts a task for each connection attempt. That task
+//! connects, serves the connection, and reports to the state machine.
 //!
-//! In this file, a *dial* is an attempt to connect to a proxy. It is *directed* to one proxy, at the addresses that the
-//! proxy advertises, or goes to a configured address, at which any proxy may answer. A *lease* is the state machine's
-//! permission for one dial, and then identifies the connection.
+//! An attempt is *directed* to one proxy, at the addresses that the proxy advertises, or goes to a configured address,
+//! at which any proxy may answer. A *lease* is the state machine's permission for one attempt, and then identifies the
+//! connection.
 //!
 //! A pool has one of two *owners*: an agent, or a *tunnel*, with which a proxy connects to another cluster as if it
 //! were an agent there. So that both can use it, **this crate must not know about targets, developer sessions or the
@@ -66,7 +66,7 @@ use mesh_link::connect::{AddressUse, ConnectErrorKind, Remote, close};
 use mesh_link::hooks::Connected;
 use mesh_proto::close::CloseCode;
 use mesh_proto::name::NodeName;
-use mesh_proto::pool::{Action, DialDestination, Verdict};
+use mesh_proto::pool::{Action, AttemptDestination, Verdict};
 use tokio::runtime::Handle;
 use tracing::Instrument as _;
 
@@ -115,7 +115,7 @@ pub async fn run(context: Arc<PoolContext>, owner: Arc<dyn PoolOwner>, shards: V
         }
         for action in actions {
             match action {
-                Action::Dial { lease, whom } => {
+                Action::Connect { lease, whom } => {
                     tracing::trace!(target: LOG_TARGET, cluster = %context.cluster, lease = lease.get(), destination = ?whom, "dialling a proxy");
                     let task =
                         connect_and_serve(context.clone(), owner.clone(), pool.lease(lease), whom);
@@ -147,19 +147,19 @@ pub async fn run(context: Arc<PoolContext>, owner: Arc<dyn PoolOwner>, shards: V
     pool.update_metrics(&context.metrics);
 }
 
-/// Executes one [`Action::Dial`]: connects, and serves the connection until it ends, if the state machine keeps it.
+/// Executes one [`Action::Connect`]: connects, and serves the connection until it ends, if the state machine keeps it.
 ///
 /// Every return drops `lease`, which reports the failure or the end of the connection to the state machine.
 async fn connect_and_serve(
     context: Arc<PoolContext>,
     owner: Arc<dyn PoolOwner>,
     mut lease: Lease,
-    destination: DialDestination,
+    destination: AttemptDestination,
 ) {
-    // `address` names the destination in logs and in the record of failures. `proxy` is set for a directed dial.
+    // `address` names the destination in logs and in the record of failures. `proxy` is set for a directed attempt.
     let (address, proxy, addresses) = match destination {
-        DialDestination::Configured { address } => (address.clone(), None, vec![address]),
-        DialDestination::Directed { proxy, addresses } => {
+        AttemptDestination::Configured { address } => (address.clone(), None, vec![address]),
+        AttemptDestination::Directed { proxy, addresses } => {
             (proxy.to_string(), Some(proxy), addresses)
         }
     };
@@ -169,7 +169,7 @@ async fn connect_and_serve(
         AddressUse::Configured
     };
 
-    // The advertised addresses may all be out of reach, so a directed dial may get a configured one as a fallback.
+    // The advertised addresses may all be out of reach, so a directed attempt may get a configured one as a fallback.
     let fallback = lease.take_fallback();
     let mut addresses: Vec<_> = addresses
         .into_iter()
@@ -181,7 +181,7 @@ async fn connect_and_serve(
         // configured ones fail. They are tried less often while a connection is *urgent*: streams wait for one, and
         // would end without it.
         let is_connected = context.state.counts().connected > 0;
-        let remembered = context.remembered.for_dial(
+        let remembered = context.remembered.for_attempt(
             &context.config().proxies,
             is_connected,
             context.transports.is_urgent(),
@@ -197,7 +197,7 @@ async fn connect_and_serve(
     let mut leaving = context.leaving.subscribe();
     let mut release = lease.release.clone();
     // `expected` names the proxy that must answer at an address. Any proxy may answer at a configured address, also if
-    // that is the fallback of a directed dial.
+    // that is the fallback of a directed attempt.
     let expected = |remote: &Remote| proxy.as_ref().filter(|_| !remote.is_configured());
     // While the state machine moves a connection to a better proxy, it rejects the others that may answer.
     let accepts = |proxy: &NodeName| lease.accepts(proxy);
@@ -206,7 +206,7 @@ async fn connect_and_serve(
         // A leaving agent opens no connections.
         _ = leaving.wait_for(Option::is_some) => return,
         () = context.cut.cancelled() => return,
-        // The state machine has abandoned this dial.
+        // The state machine has abandoned this attempt.
         _ = release.wait_for(Option::is_some) => return,
         attempt = connect(&context, &*owner, &addresses, &expected, &accepts) => attempt,
     };
@@ -214,7 +214,8 @@ async fn connect_and_serve(
     // The state machine needs two facts before it receives the result. The first is whether streams wait for a
     // connection, because the backoff after a failure then does not grow.
     context.state.set_urgent(context.transports.is_urgent());
-    // The second is whether the fallback of a directed dial has answered. The dialled proxy then counts as unreachable.
+    // The second is whether the fallback of a directed attempt has answered. The intended proxy then counts as
+    // unreachable.
     if attempt.as_ref().is_ok_and(|new| new.remote.is_configured()) {
         lease.fallback_answered();
     }
@@ -233,7 +234,7 @@ async fn connect_and_serve(
                 context.metrics.connect(ConnectResult::Duplicate);
                 tracing::debug!(target: LOG_TARGET, address, proxy = %connected.hello.name, "reached a proxy that is connected already");
                 close(
-                    &connected.dialled.endpoint,
+                    &connected.outgoing.endpoint,
                     CloseCode::Superseded,
                     "connected already",
                 )
@@ -249,7 +250,7 @@ async fn connect_and_serve(
         }
         Err(failed) => {
             if proxy.is_none() {
-                // Count the failure: once each configured address has failed, `for_dial` returns the remembered ones.
+                // Count the failure: once each configured address has failed, `for_attempt` returns the remembered ones.
                 context.remembered.failed(failed.kind);
             }
             context.metrics.connect(failed.kind.into());
@@ -275,7 +276,7 @@ async fn connect_and_serve(
 /// Counts and logs a new connection, and calls the hook.
 fn announce(context: &PoolContext, connected: &NewProxyConnection) {
     let hello = &connected.hello;
-    let connection = &connected.dialled.connection;
+    let connection = &connected.outgoing.connection;
     let remote = connection.remote_address();
     context.metrics.connect(ConnectResult::Ok);
     tracing::info!(

@@ -61,17 +61,17 @@ const LOG_TARGET: &str = "node::agent::session";
 const SETTLED_AFTER: Duration = Duration::from_secs(60);
 
 /// Serves the connection until it ends, or until the agent has left it, because the agent shuts down or the pool
-/// released the connection. `address` is the configured address or the name that was dialled.
+/// released the connection. `address` is the configured address or the name of the intended proxy.
 ///
-/// Also serves the connections that replace it. `dialled` has the addresses of the first attempt to connect, which each
-/// replacement tries again.
+/// Also serves the connections that replace it. `first_addresses` has the addresses of the first connection attempt,
+/// which each replacement tries again.
 pub(super) async fn run(
     context: &Arc<PoolContext>,
     owner: &Arc<dyn PoolOwner>,
     new: NewProxyConnection,
     lease: Lease,
     address: &str,
-    dialled: Vec<(String, AddressUse)>,
+    first_addresses: Vec<(String, AddressUse)>,
 ) {
     // One slot is enough, because only the connection that holds the lease can have a successor.
     let (sender, mut successors) = mpsc::channel(1);
@@ -80,7 +80,7 @@ pub(super) async fn run(
             context.clone(),
             owner.clone(),
             &new,
-            dialled.clone(),
+            first_addresses.clone(),
             sender.clone(),
         );
         run_connection(
@@ -120,11 +120,11 @@ async fn run_connection(
     registering: Option<oneshot::Sender<()>>,
 ) {
     // While this guard exists, the connection is counted for its transport, UDP or WebSocket.
-    let transport = context.transports.accepted(&new.hello.name, &new.dialled);
+    let transport = context.transports.accepted(&new.hello.name, &new.outgoing);
     if transport.has_changed {
         context
             .metrics
-            .transport_change(new.dialled.connection.transport());
+            .transport_change(new.outgoing.connection.transport());
     }
 
     let mut lease = Some(lease);
@@ -137,7 +137,7 @@ async fn run_connection(
         replacement: Some(replacement),
         handle: context
             .connections
-            .insert(new.hello.name, new.dialled.connection),
+            .insert(new.hello.name, new.outgoing.connection),
         control: new.control,
         denial_status: &denial_status,
         services: new.services,
@@ -165,7 +165,7 @@ async fn run_connection(
     drop(transport);
     // The streams have failed with the connection, and their tasks reset the sockets.
     streams.shutdown(CLOSE_GRACE).await;
-    let _ = tokio::time::timeout(CLOSE_GRACE, new.dialled.endpoint.wait_idle()).await;
+    let _ = tokio::time::timeout(CLOSE_GRACE, new.outgoing.endpoint.wait_idle()).await;
 }
 
 /// Closes the connection when the deny list covers its proxy. [`ProxyConnection::serve`] cannot do that, because the
@@ -381,7 +381,7 @@ impl ProxyConnection<'_> {
         self.owner.clone().spawn_stream(stream, streams);
     }
 
-    /// Handles the start or the end of a silence. The state machine dials a substitute for a silent connection, and may
+    /// Handles the start or the end of a silence. The state machine opens a substitute for a silent connection, and may
     /// take the connection back when it answers again.
     fn set_silent(&self, is_silent: bool) {
         let context = self.context;

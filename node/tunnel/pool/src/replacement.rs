@@ -2,8 +2,8 @@
 //!
 //! A connection keeps the transport and the certificates of its handshake. It therefore needs a successor to return
 //! from WebSocket to UDP, and when either side has a new certificate. `Transports::replace` in `mesh-link` decides when
-//! to try; this file finds the proxy again, which may be behind a load balancer. One *attempt* may therefore need
-//! several *dials*, each of which connects to whichever proxy answers.
+//! to try; this file finds the proxy again, which may be behind a load balancer. One *round* may therefore need several
+//! connection attempts, each of which reaches whichever proxy answers.
 //!
 //! Each connection (`proxy_connection.rs`) owns a [`Replacement`], and polls it. When the new connection is open, it
 //! takes over the [`Lease`], under which the pool's state machine knows the connection, so the state machine notices no
@@ -30,10 +30,10 @@ use super::{PoolContext, PoolOwner};
 /// The time that a proxy has after its hello to report the addresses of the members.
 const REPORT_WAIT: Duration = Duration::from_secs(1);
 
-/// The most dials of one attempt to return to UDP, while a load balancer leads to other proxies.
-const RETURN_DIALS_MAX: u32 = 24;
+/// The most connection attempts in one round to return to UDP, while a load balancer leads to other proxies.
+const RETURN_ATTEMPTS_MAX: u32 = 24;
 
-/// The least pause between two dials of one attempt to return to UDP.
+/// The least pause between two connection attempts in one round to return to UDP.
 const RETURN_PAUSE_MIN: Duration = Duration::from_millis(250);
 
 /// A connection that takes over the lease of another one.
@@ -45,24 +45,25 @@ pub(super) struct Successor {
     pub(super) registering: oneshot::Sender<()>,
 }
 
-/// What the proxy has reported in its last `Members` frame, as far as it helps to dial that proxy again.
+/// What the proxy has reported in its last `Members` frame, as far as it helps to connect to that proxy again.
 #[derive(Default)]
 struct ProxyReport {
     /// The addresses that the proxy advertises.
     addresses: Vec<String>,
     /// The configured addresses that other proxies advertise.
     peer_addresses: Vec<String>,
-    /// The time over which the proxy wants its agents to spread their dials, so that they do not all connect at once.
+    /// The time over which the proxy wants its agents to spread their connection attempts, so that they do not all
+    /// connect at once.
     spread: Duration,
 }
 
-/// The attempts to replace one connection. Dropping it ends them.
+/// The rounds that try to replace one connection. Dropping it ends them.
 ///
-/// It has no task of its own: the attempts run while [`Self::connected`] is polled. Pass each `Members` frame to
+/// It has no task of its own: the rounds run while [`Self::connected`] is polled. Pass each `Members` frame to
 /// [`Self::members`], and the result of `connected` to [`Self::hand_over`].
 pub(super) struct Replacement {
     proxy: NodeName,
-    /// The certificates of the current connection's handshake. An attempt becomes due when one of them is outdated.
+    /// The certificates of the current connection's handshake. A round becomes due when one of them is outdated.
     pub(super) certificates: HandshakeCertificates,
     report: watch::Sender<ProxyReport>,
     /// Completes when the proxy's hello has arrived on the new connection.
@@ -71,19 +72,20 @@ pub(super) struct Replacement {
 }
 
 impl Replacement {
-    /// Prepares the replacement of `current`. Its attempts try the addresses that the proxy advertises, those that were
-    /// `dialled` for the first connection, and the configured ones. The new connection is sent to `successors`.
+    /// Prepares the replacement of `current`. Its rounds try the addresses that the proxy advertises, the
+    /// `first_addresses` that were tried for the first connection, and the configured ones. The new connection is sent
+    /// to `successors`.
     pub(super) fn new(
         context: Arc<PoolContext>,
         owner: Arc<dyn PoolOwner>,
         current: &NewProxyConnection,
-        dialled: Vec<(String, AddressUse)>,
+        first_addresses: Vec<(String, AddressUse)>,
         successors: mpsc::Sender<Successor>,
     ) -> Self {
         let (report, latest_report) = watch::channel(ProxyReport::default());
         let proxy = current.hello.name.clone();
         let epoch = current.hello.epoch;
-        let transport = current.dialled.connection.transport();
+        let transport = current.outgoing.connection.transport();
         let certificates = current.certificates.clone();
         // A WebSocket need not mean that UDP is blocked: one configured address may be for TCP, and another for UDP.
         let may_have_missed_udp =
@@ -98,12 +100,13 @@ impl Replacement {
                 random.random_range(Duration::ZERO..=spread())
             });
             let addresses = |reason| {
-                latest_report
-                    .borrow()
-                    .addresses(&dialled, &context.config().proxies, reason)
+                latest_report.borrow().addresses(
+                    &first_addresses,
+                    &context.config().proxies,
+                    reason,
+                )
             };
-            let attempt =
-                |reason| connect_again(&context, &*owner, &proxy, epoch, addresses(reason));
+            let round = |reason| connect_again(&context, &*owner, &proxy, epoch, addresses(reason));
 
             let replaced = async {
                 if may_have_missed_udp {
@@ -116,17 +119,17 @@ impl Replacement {
                         .candidates(&context.config().proxies)
                         .count()
                         > 1;
-                    if has_several_addresses && let Ok(new) = Box::pin(attempt(reason)).await {
+                    if has_several_addresses && let Ok(new) = Box::pin(round(reason)).await {
                         return (new, reason);
                     }
                 }
                 context
                     .transports
-                    .replace(&proxy, transport, outdated, spread, attempt)
+                    .replace(&proxy, transport, outdated, spread, round)
                     .await
             };
             let (new, reason) = replaced.await;
-            log_replacement(&proxy, &new.dialled.connection, reason);
+            log_replacement(&proxy, &new.outgoing.connection, reason);
             new
         });
         Self {
@@ -139,7 +142,7 @@ impl Replacement {
     }
 
     /// Applies a `Members` frame: the spread, the proxy's addresses, and its current certificate. Also records which of
-    /// the `configured` addresses belong to other proxies, so that attempts skip them.
+    /// the `configured` addresses belong to other proxies, so that rounds skip them.
     pub(super) fn members(&self, members: &Members, configured: &[String]) {
         self.report.send_modify(|report| {
             let spread = Duration::from_millis(members.reconnect_spread_ms);
@@ -184,15 +187,16 @@ impl ProxyReport {
         })
     }
 
-    /// Returns the addresses of one attempt: the advertised ones that were not `dialled`, then the `dialled` ones, then
-    /// the remaining configured ones that may lead to this proxy. A return to UDP dials all of them over UDP only.
+    /// Returns the addresses of one round: the advertised ones that are not among the `first_addresses`, then the
+    /// `first_addresses`, then the remaining configured ones that may lead to this proxy. A return to UDP tries all of
+    /// them over UDP only.
     fn addresses(
         &self,
-        dialled: &[(String, AddressUse)],
+        first_addresses: &[(String, AddressUse)],
         configured: &[String],
         reason: ReplaceReason,
     ) -> Vec<(String, AddressUse)> {
-        let is_new = |address: &&String| dialled.iter().all(|(other, _)| other != *address);
+        let is_new = |address: &&String| first_addresses.iter().all(|(other, _)| other != *address);
         let configured = self
             .candidates(configured)
             .filter(is_new)
@@ -201,7 +205,7 @@ impl ProxyReport {
             .iter()
             .filter(is_new)
             .map(|address| (address.clone(), AddressUse::Advertised))
-            .chain(dialled.iter().cloned())
+            .chain(first_addresses.iter().cloned())
             .chain(configured.map(|address| (address.clone(), AddressUse::Configured)))
             .map(|(address, usage)| match reason {
                 ReplaceReason::ReturnToUdp => (address, AddressUse::ReturnToUdp),
@@ -214,8 +218,9 @@ impl ProxyReport {
 /// Opens another connection to `proxy`. Its *epoch* increases with each start, so an answer with a lower one than
 /// `epoch` comes from an older process, and is rejected.
 ///
-/// A load balancer may lead to another proxy. A return to UDP then dials that address again, up to [`RETURN_DIALS_MAX`]
-/// dials in all. A replacement for a certificate dials once, because its caller retries soon.
+/// A load balancer may lead to another proxy. A return to UDP then tries that address again, up to
+/// [`RETURN_ATTEMPTS_MAX`] attempts in all. A replacement for a certificate makes one attempt, because its caller
+/// retries soon.
 async fn connect_again(
     context: &PoolContext,
     owner: &dyn PoolOwner,
@@ -230,7 +235,7 @@ async fn connect_again(
     let is_return = addresses
         .iter()
         .any(|(_, usage)| *usage == AddressUse::ReturnToUdp);
-    let mut dials_left = if is_return { RETURN_DIALS_MAX } else { 1 };
+    let mut attempts_left = if is_return { RETURN_ATTEMPTS_MAX } else { 1 };
     loop {
         // The handshake accepts any proxy. A wrong one is rejected afterwards, which sets `unwanted_at` to its address.
         let failed = match connect(context, owner, &addresses, &|_| None, &|reached| {
@@ -245,12 +250,12 @@ async fn connect_again(
             Err(failed) => failed,
         };
 
-        dials_left -= 1;
-        // Only the address at which another proxy has answered is dialled again. Waiting for the other addresses would
-        // cost each dial a timeout.
+        attempts_left -= 1;
+        // Only the address at which another proxy has answered is tried again. Waiting for the other addresses would
+        // cost each attempt a timeout.
         let balancer = failed
             .unwanted_at
-            .filter(|_| dials_left > 0)
+            .filter(|_| attempts_left > 0)
             .ok_or(failed.message)?;
         addresses = vec![(balancer, AddressUse::ReturnToUdp)];
         tokio::time::sleep(context.state.spread().max(RETURN_PAUSE_MIN)).await;

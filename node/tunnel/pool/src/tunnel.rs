@@ -39,7 +39,8 @@ pub struct PoolHandle(Arc<PoolContext>);
 
 /// The denials that the pools of one tunnel enforce: the signed records of the other cluster, and the proxy's own list.
 ///
-/// The own list counts as a local file does, so it is never sent. The pools dial only after [`Self::persist`] has begun.
+/// The own list counts as a local file does, so it is never sent. The pools connect only after [`Self::persist`] has
+/// begun.
 #[derive(Debug)]
 pub struct TunnelDenials {
     denials: Arc<Denials>,

@@ -9,8 +9,8 @@ use futures_util::future::{join, join_all};
 use futures_util::stream::FuturesUnordered;
 use mesh_io::net::race::{Address as _, Race};
 use mesh_link::connect::{
-    self, AddressUse, ClientRole, ConnectError, ConnectErrorKind, Connector, Dialled, FrameStream,
-    HandshakeError, Remote,
+    self, AddressUse, ClientRole, ConnectError, ConnectErrorKind, Connector, FrameStream,
+    HandshakeError, OutgoingConnection, Remote,
 };
 use mesh_link::quic::{CloseReason, frames, identity, transport};
 use mesh_proto::close::CloseCode;
@@ -148,8 +148,8 @@ pub(super) async fn attempt(
         remote,
     );
     let until = Instant::now() + context.config.quic.handshake_timeout;
-    let dialled = match connector.connect(until).await {
-        Ok(dialled) => dialled,
+    let outgoing = match connector.connect(until).await {
+        Ok(outgoing) => outgoing,
         Err(HandshakeError::Closed(error)) => {
             let is_clock = CloseReason::of(&error) == connect::REFUSED_BY_CLOCK;
             let mut failure = failure(at, &connector.classify(error));
@@ -168,7 +168,7 @@ pub(super) async fn attempt(
             });
         }
     };
-    let established = establish(context, &connector, &dialled, &credentials, acceptable);
+    let established = establish(context, &connector, &outgoing, &credentials, acceptable);
     let error = match timeout_at(until, established).await {
         Ok(Ok((new, _))) if !acceptable.includes(&new) => {
             let why = if matches!(acceptable, Acceptable::AsNearAs(_)) && !new.is_isolated() {
@@ -186,15 +186,15 @@ pub(super) async fn attempt(
         Err(_) => connector.timed_out(),
     };
     if error.kind() == ConnectErrorKind::Timeout {
-        context.transports.stalled(&dialled.connection);
+        context.transports.stalled(&outgoing.connection);
     }
-    let closed = dialled.connection.close_reason();
+    let closed = outgoing.connection.close_reason();
     if closed.as_ref().map(CloseReason::of) == Some(CloseReason::Peer(Some(CloseCode::Overloaded)))
         && !matches!(acceptable, Acceptable::Probed)
     {
         context.has_reached_limit.store(true, Ordering::Relaxed);
     }
-    connect::close(&dialled.endpoint, CloseCode::Done, "").await;
+    connect::close(&outgoing.endpoint, CloseCode::Done, "").await;
     Err(failure(at, &error))
 }
 
@@ -203,18 +203,18 @@ pub(super) async fn attempt(
 async fn establish(
     context: &ClientContext,
     connector: &Connector<'_>,
-    dialled: &Dialled,
+    outgoing: &OutgoingConnection,
     credentials: &Arc<Credentials>,
     acceptable: Acceptable<'_>,
 ) -> Result<Accepted, ConnectError> {
-    let connection = &dialled.connection;
+    let connection = &outgoing.connection;
     let proxy = identity::identity(connection).map_err(ConnectError::protocol)?;
     // The certificate verifier has already checked this; a second check costs nothing.
     if proxy.kind != Kind::Proxy {
         return Err(ConnectError::Protocol(format!("it is {proxy}")));
     }
     let new = Arc::new(UserConnection::new(
-        dialled.clone(),
+        outgoing.clone(),
         connector.remote.clone(),
         proxy.name,
         credentials.clone(),

@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use certs::Credentials;
-use mesh_link::connect::{self, Dialled, Remote};
+use mesh_link::connect::{self, OutgoingConnection, Remote};
 use mesh_link::connections::TrackedConnection;
 use mesh_proto::close::CloseCode;
 use mesh_proto::name::NodeName;
@@ -47,7 +47,7 @@ pub(super) struct UserConnection {
     /// Whether the proxy will announce on the control stream that it is about to leave. One that is leaving already
     /// refuses that stream. It is set when the proxy has accepted the user.
     announces_leaving: OnceLock<bool>,
-    pub(super) dialled: Dialled,
+    pub(super) outgoing: OutgoingConnection,
     pub(super) candidate: Remote,
     /// It was selected for its round trip, so that a replacement must not be far.
     pub(super) is_selected_as_near: bool,
@@ -63,20 +63,20 @@ pub(super) struct UserConnection {
 
 impl UserConnection {
     pub(super) fn new(
-        dialled: Dialled,
+        outgoing: OutgoingConnection,
         candidate: Remote,
         proxy: NodeName,
         credentials: Arc<Credentials>,
         is_selected_as_near: bool,
     ) -> Self {
         Self {
-            remote: dialled.connection.remote_address(),
-            quic: TrackedConnection::new(dialled.connection.clone()),
+            remote: outgoing.connection.remote_address(),
+            quic: TrackedConnection::new(outgoing.connection.clone()),
             proxy,
             announces_leaving: OnceLock::new(),
             credentials,
             reach: watch::Sender::new(ProxyReach::Connected),
-            dialled,
+            outgoing,
             candidate,
             is_selected_as_near,
             leave: watch::Sender::new(None),
@@ -190,6 +190,6 @@ impl UserConnection {
             self.quic
                 .close(CloseCode::Exited.code().into(), b"the client has ended");
         }
-        connect::close(&self.dialled.endpoint, CloseCode::Done, "no longer needed").await;
+        connect::close(&self.outgoing.endpoint, CloseCode::Done, "no longer needed").await;
     }
 }

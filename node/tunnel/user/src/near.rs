@@ -232,12 +232,16 @@ impl<'a> Search<'a> {
     /// Returns a connection if its proxy is worth a move.
     async fn probe(&self, remote: &Remote) -> Result<Accepted, Miss> {
         // From a WebSocket, the client would soon return to UDP, and so to the far proxy.
-        let dialled = if self.uses_udp() {
+        let destination = if self.uses_udp() {
             remote.only_udp()
         } else {
             remote.clone()
         };
-        let attempt = Box::pin(connect::attempt(self.context, dialled, Acceptable::Probed));
+        let attempt = Box::pin(connect::attempt(
+            self.context,
+            destination,
+            Acceptable::Probed,
+        ));
         match timeout(self.probe_time(), attempt).await {
             Ok(Ok((mut new, control))) => {
                 if new.proxy == self.current.proxy || !self.is_nearer(new.quic.min_rtt()) {

@@ -100,7 +100,7 @@ impl Reconnector {
             };
             let _transport = context
                 .transports
-                .accepted(&connection.proxy, &connection.dialled);
+                .accepted(&connection.proxy, &connection.outgoing);
             self.adopt(&connection, why);
             let is_websocket = connection.quic.transport() == PacketTransport::WebSocket;
             let mut over_udp = pin!(context.transports.return_to_udp(
@@ -138,7 +138,7 @@ impl Reconnector {
                     }
                     accepted = &mut over_udp, if is_websocket => {
                         // Counts as a return for this proxy, even if another one has answered.
-                        drop(context.transports.accepted(&connection.proxy, &accepted.0.dialled));
+                        drop(context.transports.accepted(&connection.proxy, &accepted.0.outgoing));
                         replacing = Some((accepted, None));
                         continue 'connections;
                     }
@@ -250,7 +250,7 @@ impl Reconnector {
         }
         let (ending, quic) = (
             final_end::enforce(&connection.quic, &self.context.clock),
-            connection.dialled.connection.clone(),
+            connection.outgoing.connection.clone(),
         );
         self.tasks.spawn_until(&self.context.cut, async move {
             tokio::select! {

@@ -254,8 +254,8 @@ impl SimNet {
         self.with(|state| state.balancers[balancer.0].set_healthy(backend, healthy));
     }
 
-    /// Returns the client and the backend of each flow of a balancer, including idle ones. Two dials from the same
-    /// socket are one flow.
+    /// Returns the client and the backend of each flow of a balancer, including idle ones. Two connection attempts from
+    /// the same socket are one flow.
     #[must_use]
     pub fn balancer_flows(&self, balancer: BalancerId) -> Vec<(SocketAddr, SocketAddr)> {
         self.with(|state| state.balancers[balancer.0].flows())

@@ -93,7 +93,7 @@ impl Race {
         attempts_max: 4,
     };
 
-    /// For a name in `proxy.peers`. A proxy dials all its addresses anyway, so that a longer delay would save no
+    /// For a name in `proxy.peers`. A proxy tries all its addresses anyway, so that a longer delay would save no
     /// handshake. The limit is not reached within the default `quic.handshake_timeout`.
     pub const PEERS: Self = Self {
         stagger: Duration::from_millis(250),

@@ -327,8 +327,8 @@ mod tests {
     async fn accepted_connections_have_the_options_of_their_listener() {
         let listener = bind_tcp(([127, 0, 0, 1], 0).into()).expect("a free port");
         let address = listener.local_addr().expect("bound");
-        let dialled = tokio::net::TcpStream::connect(address);
-        let (dialled, accepted) = tokio::join!(dialled, listener.accept());
+        let outgoing = tokio::net::TcpStream::connect(address);
+        let (outgoing, accepted) = tokio::join!(outgoing, listener.accept());
         let (accepted, _) = accepted.expect("accepted");
         let socket = SockRef::from(&accepted);
         assert!(socket.tcp_nodelay().expect("an option"));
@@ -337,7 +337,7 @@ mod tests {
         assert_eq!(idle, TCP_KEEPALIVE_IDLE);
         let interval = socket.tcp_keepalive_interval().expect("an option");
         assert_eq!(interval, TCP_KEEPALIVE_INTERVAL);
-        drop(dialled);
+        drop(outgoing);
     }
 
     #[tokio::test]

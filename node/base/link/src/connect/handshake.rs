@@ -1,6 +1,6 @@
 //! The QUIC handshake with one address of a proxy: over UDP, over WebSocket, or as a race of both.
 //!
-//! Some networks block UDP, so QUIC packets can also travel in a WebSocket over TCP. A dialer cannot tell a blocked
+//! Some networks block UDP, so QUIC packets can also travel in a WebSocket over TCP. A client cannot tell a blocked
 //! path from a proxy that is down, and waiting for a timeout would be slow. So [`Connector::connect`] starts with one
 //! transport, and adds the other one after a *head start*. [`mesh_proto::transport_selection`] chooses the order from
 //! earlier results, and has two terms for what a firewall does: UDP is *blocked* if a proxy has answered over WebSocket
@@ -58,12 +58,12 @@ const AFTER_REFUSAL: Duration = Duration::from_secs(1);
 const URGENT_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The result of a handshake.
-type Handshake = Result<Dialled, HandshakeError>;
+type Handshake = Result<OutgoingConnection, HandshakeError>;
 
 /// A connection whose handshake is complete on this side. The proxy may not have verified this side's certificate yet.
 /// If the first stream fails, the cause is therefore in [`Connection::close_reason`].
 #[derive(Debug, Clone)]
-pub struct Dialled {
+pub struct OutgoingConnection {
     pub endpoint: Endpoint,
     pub connection: Connection,
     /// Whether the connection uses WebSocket although UDP was tried first.
@@ -104,12 +104,12 @@ impl Connector<'_> {
 
     /// Returns how many bytes a trial must send before this handshake, or `None` if no trial is needed.
     ///
-    /// Once a firewall has cut UDP flows, a successful handshake no longer proves that UDP works. Before a dialer
+    /// Once a firewall has cut UDP flows, a successful handshake no longer proves that UDP works. Before a client
     /// returns from WebSocket to UDP, it therefore makes a *trial* (`trial.rs`): a separate connection that carries
     /// only padding, to see whether the firewall cuts it too.
     ///
-    /// A proxy that dials a *peer*, another proxy of its cluster, makes no trial. It normally dials from its listening
-    /// socket, so to a firewall the trial and the real connection would be one and the same flow.
+    /// A proxy that connects to a *peer*, another proxy of its cluster, makes no trial. It normally connects from its
+    /// listening socket, so to a firewall the trial and the real connection would be one and the same flow.
     fn trial_bytes(&self) -> Option<u64> {
         let applies =
             self.remote.usage == AddressUse::ReturnToUdp && !matches!(self.role, ClientRole::Peer);
@@ -176,16 +176,16 @@ impl Connector<'_> {
         };
 
         match first_result.await {
-            First::Udp(Ok(dialled)) if self.transports.is_udp_cut() => {
+            First::Udp(Ok(outgoing)) if self.transports.is_udp_cut() => {
                 // An earlier attempt over TCP may have failed only because the proxy had not started yet. Now it runs.
                 let Ok(Ok(other)) = timeout(plan.head_start, Box::pin(self.over_websocket())).await
                 else {
-                    return Ok(dialled);
+                    return Ok(outgoing);
                 };
-                close(&dialled.endpoint, CloseCode::Done, "").await;
+                close(&outgoing.endpoint, CloseCode::Done, "").await;
                 Ok(other)
             }
-            First::Udp(Ok(dialled)) | First::WebSocket(Ok(dialled)) => Ok(dialled),
+            First::Udp(Ok(outgoing)) | First::WebSocket(Ok(outgoing)) => Ok(outgoing),
             First::WebSocket(Err(failure)) if failure.is_rejection => {
                 // Behind a load balancer, UDP may still reach another proxy.
                 self.proxy_runs.notify_waiters();
@@ -225,10 +225,10 @@ impl Connector<'_> {
             tokio::time::sleep(wait).await;
         }
 
-        let dialled = self.on_websocket(opened).await?;
-        Ok(Dialled {
+        let outgoing = self.on_websocket(opened).await?;
+        Ok(OutgoingConnection {
             has_udp_failed: true,
-            ..dialled
+            ..outgoing
         })
     }
 
@@ -238,11 +238,11 @@ impl Connector<'_> {
         let remote = self.remote.udp().ok_or_else(no_address)?;
         let config = self.client_config()?;
 
-        // A proxy may dial its peers from its listening socket, but an IPv4 socket cannot dial IPv6.
-        let can_dial = |local: SocketAddr| local.is_ipv6() || remote.is_ipv4();
+        // A proxy may connect to its peers from its listening socket, but an IPv4 socket cannot reach IPv6.
+        let can_reach = |local: SocketAddr| local.is_ipv6() || remote.is_ipv4();
         if let Some(listener) = self
             .listener
-            .filter(|listener| listener.local_addr().is_ok_and(can_dial))
+            .filter(|listener| listener.local_addr().is_ok_and(can_reach))
         {
             return self.shake_hands(listener, config, remote).await;
         }
@@ -300,13 +300,13 @@ impl Connector<'_> {
             .map_err(WebSocketError::Io)?;
         let config = client_config(self.client_config()?, &(&self.config).into());
         let result = self.shake_hands(&carrier.endpoint, config, address).await;
-        let dialled = send_alert(&carrier.endpoint, result).await?;
+        let outgoing = send_alert(&carrier.endpoint, result).await?;
 
         if let Some(token) = token {
             let resumption = Arc::new(Resumption {
                 transports: self.transports.clone(),
                 remote: self.remote.clone(),
-                proxy: identity::identity(&dialled.connection)
+                proxy: identity::identity(&outgoing.connection)
                     .map_err(ConnectError::protocol)?
                     .name,
                 token,
@@ -314,11 +314,11 @@ impl Connector<'_> {
                 replaced: Mutex::default(),
             });
             let silence = self.config.idle_timeout / 2;
-            carrier.redial_with(&dialled.connection, silence, move || {
-                Box::pin(resumption.clone().redial())
+            carrier.reconnect_with(&outgoing.connection, silence, move || {
+                Box::pin(resumption.clone().reconnect())
             });
         }
-        Ok(dialled)
+        Ok(outgoing)
     }
 
     /// Makes the QUIC handshake on `endpoint`, for either transport.
@@ -339,7 +339,7 @@ impl Connector<'_> {
         let ticks = stream::repeat(URGENT_INTERVAL).then(tokio::time::sleep);
         let urgent = ticks.filter(|()| std::future::ready(self.transports.is_urgent()));
         let triggers = stream::select(stream::once(self.proxy_runs.notified()), urgent);
-        Ok(Dialled {
+        Ok(OutgoingConnection {
             connection: connecting
                 .established_with_probes(triggers)
                 .await
@@ -353,7 +353,7 @@ impl Connector<'_> {
 /// The handshake that ended first.
 enum First {
     Udp(Handshake),
-    WebSocket(Result<Dialled, WebSocketFailure>),
+    WebSocket(Result<OutgoingConnection, WebSocketFailure>),
 }
 
 /// What [`Connector::race`] needs to know of a failed WebSocket. The error itself has been stored for its caller.

@@ -24,11 +24,12 @@ const FILE_NAME: &str = "proxies.json";
 /// The most addresses that are kept.
 const ADDRESSES_MAX: usize = 16;
 
-/// The most of them in one dial. More would not run in parallel with the configured one, and delay its next attempt.
-const PER_DIAL_MAX: usize = 3;
+/// The most remembered addresses in one connection attempt. More would not be tried in parallel with the configured
+/// one, and would delay the next attempt.
+const PER_ATTEMPT_MAX: usize = 3;
 
-/// While streams wait, only one of this many dials has them, because a dead address prolongs a dial.
-const URGENT_PERIOD_DIALS: usize = 4;
+/// While streams wait, only one of this many attempts includes remembered addresses, because a dead one prolongs it.
+const URGENT_PERIOD_ATTEMPTS: usize = 4;
 
 /// The pauses after a write, and after a failed one.
 const SAVE_PAUSE: Duration = Duration::from_secs(1);
@@ -44,9 +45,9 @@ pub struct RememberedAddresses {
 struct Memory {
     /// The one that has answered last is the first.
     addresses: Vec<String>,
-    /// The failed dials since a configured address has answered.
+    /// The failed connection attempts since a configured address has answered.
     failures: usize,
-    /// The position from which the next dial takes its addresses.
+    /// The position from which the next attempt takes its addresses.
     next: usize,
     /// The remembered address that has answered in place of the configured ones, until one of those answers.
     stand_in: Option<String>,
@@ -59,8 +60,8 @@ struct AddressFile {
 }
 
 impl RememberedAddresses {
-    /// Returns the addresses that a dial tries after its configured one: none until each of those has failed.
-    pub fn for_dial(
+    /// Returns the addresses that an attempt tries after its configured one: none until each of those has failed.
+    pub fn for_attempt(
         &self,
         configured: &[String],
         is_connected: bool,
@@ -72,7 +73,7 @@ impl RememberedAddresses {
             return Vec::from_iter(state.stand_in.clone());
         }
         if state.failures < configured.len()
-            || (is_urgent && !state.failures.is_multiple_of(URGENT_PERIOD_DIALS))
+            || (is_urgent && !state.failures.is_multiple_of(URGENT_PERIOD_ATTEMPTS))
         {
             return Vec::new();
         }
@@ -80,12 +81,12 @@ impl RememberedAddresses {
         others.retain(|address| !configured.contains(address));
         let first = state.next.checked_rem(others.len()).unwrap_or(0);
         others.rotate_left(first);
-        others.truncate(PER_DIAL_MAX);
+        others.truncate(PER_ATTEMPT_MAX);
         state.next = first + others.len();
         others
     }
 
-    /// Records the failure of a dial to a configured address. A proxy that refuses has answered.
+    /// Records the failure of an attempt to a configured address. A proxy that refuses has answered.
     pub fn failed(&self, kind: ConnectErrorKind) {
         let mut state = self.state.lock();
         state.failures = if kind == ConnectErrorKind::Refused {
@@ -208,18 +209,18 @@ mod tests {
             memory.connected(&address(port).into());
         }
         let configured = [19, 20].map(|port| address(port).to_string());
-        let mut dialled = Vec::new();
+        let mut tried = Vec::new();
         for _ in 0..7 {
-            dialled.extend(memory.for_dial(&configured, false, false));
+            tried.extend(memory.for_attempt(&configured, false, false));
             memory.failed(ConnectErrorKind::Timeout);
         }
         let expected = (5..=18)
             .rev()
             .chain([18])
             .map(|port| address(port).to_string());
-        assert_eq!(dialled, Vec::from_iter(expected));
+        assert_eq!(tried, Vec::from_iter(expected));
         memory.failed(ConnectErrorKind::Refused);
-        assert!(memory.for_dial(&configured, false, false).is_empty());
+        assert!(memory.for_attempt(&configured, false, false).is_empty());
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! One address at which a proxy is dialled.
+//! One address at which a client connects to a proxy.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -7,18 +7,18 @@ use mesh_io::net::race::Address;
 use mesh_proto::target::split_port;
 use mesh_proto::tunnel::{DialAddress, DialUrl};
 
-/// Where an address comes from, or what it is dialled for.
+/// Where an address comes from, or what it is used for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum AddressUse {
     /// An operator wrote it. It may be a URL, and may lead to a load balancer.
     Configured,
-    /// The same, as a new process would dial it: without the results of earlier lookups.
+    /// The same, as a new process would use it: without the results of earlier lookups.
     Tested,
-    /// An agent has connected there before. It is dialled like a configured address.
+    /// An agent has connected there before. It is tried like a configured address.
     Remembered,
     /// A proxy advertises it. It is never read as a URL, so that another node cannot cause a plain HTTP request.
     Advertised,
-    /// It is dialled over UDP only.
+    /// It is tried over UDP only.
     OnlyUdp,
     /// The same, to leave a WebSocket. A trial may come first.
     ReturnToUdp,
@@ -41,7 +41,7 @@ impl Remote {
         self.address.filter(|_| self.url.is_none())
     }
 
-    /// Returns this address for a dial that does not fall back on a WebSocket.
+    /// Returns this address for an attempt that does not fall back on a WebSocket.
     pub fn only_udp(&self) -> Self {
         Self {
             usage: AddressUse::OnlyUdp,
@@ -49,14 +49,14 @@ impl Remote {
         }
     }
 
-    /// Whether a dial of `other` has the same destination.
+    /// Whether `other` has the same destination.
     pub fn has_address_of(&self, other: &Self) -> bool {
         self.address == other.address
             && self.url == other.url
             && (self.address.is_some() || self.authority == other.authority)
     }
 
-    /// Whether the address is configured, or is dialled like a configured one.
+    /// Whether the address is configured, or is tried like a configured one.
     pub fn is_configured(&self) -> bool {
         matches!(self.usage, AddressUse::Configured | AddressUse::Tested) || self.is_remembered()
     }

@@ -1,8 +1,8 @@
-//! Decides when a dialer replaces an open connection by a new one to the same proxy.
+//! Decides when a client replaces an open connection by a new one to the same proxy.
 //!
-//! The dialer connects first. New streams then use the new connection, and the previous one closes after its last stream.
-//! If an agent later loses the new connection, the previous one does not take over: its streams continue, but the agent
-//! counts as disconnected.
+//! The client connects first. New streams then use the new connection, and the previous one closes after its last
+//! stream. If an agent later loses the new connection, the previous one does not take over: its streams continue, but
+//! the agent counts as disconnected.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -69,7 +69,7 @@ pub struct HandshakeCertificates {
 }
 
 impl HandshakeCertificates {
-    /// `own` is the certificate with which this node has dialled.
+    /// `own` is the certificate with which this node has connected.
     pub fn new(own: Fingerprint, connection: &Connection) -> Self {
         Self {
             own,
@@ -96,7 +96,7 @@ impl HandshakeCertificates {
     }
 
     /// Completes when the connection should be replaced: at once for a new certificate of this node, and after `delay`
-    /// for one of the peer, which concerns all its dialers at the same time.
+    /// for one of the peer, which concerns all its clients at the same time.
     pub async fn outdated(&self, delay: impl FnOnce() -> Duration) {
         let peer_changed = async {
             self.peer_changed.cancelled().await;
@@ -107,7 +107,7 @@ impl HandshakeCertificates {
     }
 }
 
-/// Checks that a dialer with `open` connections to a proxy may open another one.
+/// Checks that a client with `open` connections to a proxy may open another one.
 pub fn check_room(open: usize) -> Result<(), String> {
     if open >= CONNECTIONS_MAX {
         return Err(format!("{open} connections to it still have streams"));
@@ -131,7 +131,7 @@ pub fn log_replacement(proxy: &NodeName, connection: &Connection, reason: Replac
 impl Transports {
     /// Calls `attempt` until it returns the successor of a connection to `proxy`: according to the schedule for UDP if
     /// the connection uses WebSocket, and when `outdated` has completed. `spread` returns the duration over which the
-    /// proxy's dialers spread their dials.
+    /// proxy's clients spread their connection attempts.
     pub async fn replace<T, F: Future<Output = Result<T, String>>>(
         self: &Arc<Self>,
         proxy: &NodeName,

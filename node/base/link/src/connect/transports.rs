@@ -1,4 +1,4 @@
-//! What one dialer knows about UDP and WebSocket: drives [`TransportSelector`] with the results of its connections.
+//! What one client knows about UDP and WebSocket: drives [`TransportSelector`] with the results of its connections.
 //!
 //! An agent, a user's client, each tunnel and the peers of a proxy have one each, because their paths differ.
 
@@ -24,7 +24,7 @@ use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
 
 use super::last_addresses::LastAddresses;
-use super::{AddressUse, ConnectError, Dialled, Remote, trial};
+use super::{AddressUse, ConnectError, OutgoingConnection, Remote, trial};
 use crate::observe::metrics::{GaugeGuard, NodeMetrics};
 use crate::quic::{CloseReason, Connection, ConnectionError};
 
@@ -245,8 +245,12 @@ impl Transports {
     }
 
     /// Records that `proxy` has accepted a connection. Keep the guard while the connection is open.
-    pub fn accepted(self: &Arc<Self>, proxy: &NodeName, dialled: &Dialled) -> TransportGuard {
-        let (connection, now) = (dialled.connection.clone(), self.now());
+    pub fn accepted(
+        self: &Arc<Self>,
+        proxy: &NodeName,
+        outgoing: &OutgoingConnection,
+    ) -> TransportGuard {
+        let (connection, now) = (outgoing.connection.clone(), self.now());
         self.last_addresses.connected();
         let mut selector = self.selector();
         let has_changed = match connection.transport() {
@@ -257,7 +261,7 @@ impl Transports {
             self.needs_resolver.store(false, Ordering::Relaxed);
         }
         let is_cut = selector.is_udp_cut();
-        let is_newly_blocked = (dialled.has_udp_failed || selector.is_udp_stalled() || is_cut)
+        let is_newly_blocked = (outgoing.has_udp_failed || selector.is_udp_stalled() || is_cut)
             && selector.udp_blocked();
         let wait = selector.return_due(proxy) - now;
         drop(selector);

@@ -28,8 +28,8 @@ impl Connector<'_> {
         let half_time = until - 2 * quarter;
         let open =
             frames::encode(&Open::Control(OpenControl::probe())).map_err(ConnectError::protocol)?;
-        let dialled = self.over_udp().await?;
-        let connection = &dialled.connection;
+        let outgoing = self.over_udp().await?;
+        let connection = &outgoing.connection;
         let survives = async {
             let Ok(_control) = FrameStream::request(connection, &open).await else {
                 return false;
@@ -40,7 +40,7 @@ impl Connector<'_> {
             connection.answers().await
         };
         let has_survived = timeout_at(until - quarter, survives).await == Ok(true);
-        close(&dialled.endpoint, CloseCode::Done, "").await;
+        close(&outgoing.endpoint, CloseCode::Done, "").await;
         has_survived
             .then_some(())
             .ok_or_else(|| self.timed_out().into())

@@ -34,7 +34,7 @@ use super::{Remote, Transports, rejection};
 const LOG_TARGET: &str = "node::connect::websocket";
 
 /// The upper bounds of the waits between attempts to replace a TCP connection.
-const REDIAL: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(2));
+const RECONNECT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(2));
 
 /// A WebSocket that breaks sooner counts as a failed attempt.
 const STABLE_AFTER: Duration = Duration::from_secs(2);
@@ -178,13 +178,13 @@ pub(super) struct Resumption {
 impl Resumption {
     /// Tries until the idle timeout of the connection drops this future. Returns `None` if the proxy has lost the
     /// connection.
-    pub(super) async fn redial(self: Arc<Self>) -> Option<WebSocket> {
-        let (mut transports, mut backoff) = (&*self.transports, REDIAL);
+    pub(super) async fn reconnect(self: Arc<Self>) -> Option<WebSocket> {
+        let (mut transports, mut backoff) = (&*self.transports, RECONNECT_BACKOFF);
         let (mut remote, mut quick_retries) = (self.remote.clone(), 0..QUICK_RETRIES_MAX);
         let replaced = || self.replaced.lock();
         let unstable = replaced().filter(|(at, _)| at.elapsed() < STABLE_AFTER);
         if let Some((at, early_breaks)) = unstable {
-            let half = REDIAL.delay(early_breaks) / 2;
+            let half = RECONNECT_BACKOFF.delay(early_breaks) / 2;
             tokio::time::sleep_until(at + half + transports.up_to(half)).await;
         }
         loop {
@@ -240,7 +240,7 @@ pub(crate) async fn through_http_proxy(
         send(socket, request).await
     };
     match tunnel.await {
-        // Nothing was read beyond the head, because the dialer sends first.
+        // Nothing was read beyond the head, because the client sends first.
         Ok((head, parts)) if head.status.is_success() => Ok(parts.io.into_inner()),
         Ok((head, _)) => Err(WebSocketError::HttpProxyStatus {
             explanation: rejection::of_connect(&head, proxy, port),

@@ -121,7 +121,7 @@ async fn connect(
     address: SocketAddr,
     limits: Limits,
 ) -> Pair {
-    let dialled = agent_endpoint
+    let outgoing = agent_endpoint
         .connect_with(client, address, "proxy.test.example.com")
         .expect("an address");
     let accepted = async {
@@ -133,7 +133,7 @@ async fn connect(
             .await
     };
     let (agent, proxy) = timeout(PATIENCE, async {
-        tokio::join!(dialled.established(), accepted)
+        tokio::join!(outgoing.established(), accepted)
     })
     .await
     .expect("in time");

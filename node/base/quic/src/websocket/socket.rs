@@ -1,5 +1,5 @@
 //! The packet socket over the newest WebSocket of a connection. It has no task and no queue: the endpoint's task polls
-//! the WebSocket, and the dial that replaces it.
+//! the WebSocket, and the connection attempt that replaces it.
 
 use std::fmt;
 use std::io::{self, IoSliceMut};
@@ -43,8 +43,8 @@ struct State {
     replaced_at: Option<Instant>,
     /// How long a WebSocket may deliver nothing.
     silence: Duration,
-    /// Set at the dialer.
-    redial: Option<Redial>,
+    /// Set at the client.
+    reconnect: Option<Reconnect>,
     /// Set while the client is not authenticated.
     messages_left: Option<u32>,
     /// Wakes the endpoint's task.
@@ -62,7 +62,7 @@ impl WebSocketTransport {
                 is_replaced: false,
                 replaced_at: None,
                 silence: Duration::MAX,
-                redial: None,
+                reconnect: None,
                 messages_left: is_server.then_some(UNAUTHENTICATED_MESSAGES_MAX),
                 driver: Waker::noop().clone(),
             }),
@@ -73,12 +73,12 @@ impl WebSocketTransport {
         &self,
         connection: &Connection,
         silence: Duration,
-        redial: Option<Redial>,
+        reconnect: Option<Reconnect>,
     ) {
         self.connection.get_or_init(|| connection.downgrade());
         let mut state = self.lock();
         state.silence = silence;
-        state.redial = redial;
+        state.reconnect = reconnect;
         state.messages_left = None;
         state.driver.wake_by_ref();
     }
@@ -204,17 +204,17 @@ impl MessageSource for WebSocketTransport {
             cx.waker().wake_by_ref();
         }
         // A middlebox can stall one direction, which only its receiver notices. If that is the server, it closes the
-        // WebSocket, and the dialer learns of that through the other direction.
+        // WebSocket, and the client learns of that through the other direction.
         let has_stalled = state.has_stalled(silent_time);
-        if has_stalled && state.redial.is_none() {
+        if has_stalled && state.reconnect.is_none() {
             state.set(None);
         }
         let is_broken = state.websocket.is_none();
         if is_broken && !is_kept {
             return Poll::Ready(Err(PATH_ENDED.into()));
         }
-        if let Some(redial) = state.redial.as_mut().filter(|_| is_kept)
-            && let Poll::Ready(next) = redial.poll(cx, is_broken || has_stalled)
+        if let Some(reconnect) = state.reconnect.as_mut().filter(|_| is_kept)
+            && let Poll::Ready(next) = reconnect.poll(cx, is_broken || has_stalled)
         {
             state.set(Some(next.ok_or(PATH_ENDED)?));
         }
@@ -274,30 +274,30 @@ impl UdpPoller for FlushPoller {
     }
 }
 
-type Dialling = BoxFuture<'static, Option<WebSocket>>;
+type Connecting = BoxFuture<'static, Option<WebSocket>>;
 
-/// Replaces the dialer's WebSocket. A stalled one stays in use until the next one is open.
-pub(super) struct Redial {
-    dial: Box<dyn Fn() -> Dialling + Send>,
-    dialling: Option<Dialling>,
+/// Replaces the client's WebSocket. A stalled one stays in use until the next one is open.
+pub(super) struct Reconnect {
+    connect: Box<dyn Fn() -> Connecting + Send>,
+    connecting: Option<Connecting>,
 }
 
-impl Redial {
-    pub(super) fn new(dial: Box<dyn Fn() -> Dialling + Send>) -> Self {
+impl Reconnect {
+    pub(super) fn new(connect: Box<dyn Fn() -> Connecting + Send>) -> Self {
         Self {
-            dial,
-            dialling: None,
+            connect,
+            connecting: None,
         }
     }
 
     fn poll(&mut self, cx: &mut Context<'_>, is_needed: bool) -> Poll<Option<WebSocket>> {
         if !is_needed {
-            self.dialling = None;
+            self.connecting = None;
             return Poll::Pending;
         }
-        let dialling = self.dialling.get_or_insert_with(&self.dial);
-        let next = ready!(dialling.as_mut().poll(cx));
-        self.dialling = None;
+        let connecting = self.connecting.get_or_insert_with(&self.connect);
+        let next = ready!(connecting.as_mut().poll(cx));
+        self.connecting = None;
         Poll::Ready(next)
     }
 }

@@ -43,7 +43,7 @@ async fn check_configured(transport: &TransportSettings, address: String, key: &
     }
 }
 
-/// Returns the HTTP proxy through which the node can dial the address at `key`.
+/// Returns the HTTP proxy through which the node can reach the address at `key`.
 fn http_proxy<'a>(
     transport: &'a TransportSettings,
     address: &str,

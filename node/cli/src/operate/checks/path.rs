@@ -15,15 +15,15 @@ use mesh_proto::remedy::Remedy;
 use mesh_proto::transport_selection::PacketTransport;
 use tokio::time::Instant;
 
-use super::dial::{AcceptedConnection, Prober};
+use super::prober::{AcceptedConnection, Prober};
 use super::{Finding, Health, NETWORK, transport};
 
-/// Maximum number of addresses dialed for one name.
+/// Maximum number of addresses tried for one name.
 pub(super) const ADDRESSES_MAX: usize = 16;
 
-/// Number of further dials of each address. Each uses a new port, because a load balancer may send it to another
-/// proxy.
-const MORE_DIALS: usize = 4;
+/// Number of further connection attempts to each address. Each uses a new port, because a load balancer may send it to
+/// another proxy.
+const MORE_ATTEMPTS: usize = 4;
 
 /// Maximum duration of MTU discovery.
 const MTU_SEARCH_MAX: Duration = Duration::from_secs(6);
@@ -95,7 +95,7 @@ async fn check_remote(prober: &Prober, remote: Remote) -> CheckedPath {
     findings.push(transports);
     findings.extend(clock(&accepted));
     let mtu_max = prober.common.quic.mtu_max;
-    let more = join_all((0..MORE_DIALS).map(|_| proxy_name_at(prober, &remote, transport)));
+    let more = join_all((0..MORE_ATTEMPTS).map(|_| proxy_name_at(prober, &remote, transport)));
     let packet_size = async {
         let address = remote.udp().filter(|_| !uses_websocket && PROBES_MTU)?;
         Some(packets(
@@ -133,13 +133,13 @@ fn clock(accepted: &AcceptedConnection) -> Option<Finding> {
     ))
 }
 
-/// Dials from a new port and returns the name of the proxy that answers.
+/// Connects from a new port and returns the name of the proxy that answers.
 async fn proxy_name_at(
     prober: &Prober,
     remote: &Remote,
     transport: PacketTransport,
 ) -> Result<NodeName, Finding> {
-    let accepted = prober.dial(remote, transport).await?;
+    let accepted = prober.attempt(remote, transport).await?;
     let proxy = accepted.proxy.clone();
     accepted.close().await;
     Ok(proxy)
@@ -186,7 +186,7 @@ fn packets(remote: SocketAddr, largest: u16, mtu_max: u16) -> Finding {
     )
 }
 
-/// Checks that a connection stays with one proxy, and reports which proxies further dials reach.
+/// Checks that a connection stays with one proxy, and reports which proxies further attempts reach.
 fn balancer(
     remote: &Remote,
     accepted: &AcceptedConnection,
@@ -210,7 +210,7 @@ fn balancer(
         );
         return Finding::warning("balancer", found, error.remedy.clone().unwrap_or_default());
     }
-    let dials = others.len() + 1;
+    let attempts = others.len() + 1;
     let proxies: BTreeSet<&str> = others
         .iter()
         .flatten()
@@ -219,11 +219,11 @@ fn balancer(
         .collect();
     let found = match proxies.len() {
         1 => format!(
-            "{dials} dials of {remote} from different ports led to {} each",
+            "{attempts} dials of {remote} from different ports led to {} each",
             accepted.proxy
         ),
         count => format!(
-            "{dials} dials of {remote} from different ports led to {count} proxies: {}; each connection stays with its proxy",
+            "{attempts} dials of {remote} from different ports led to {count} proxies: {}; each connection stays with its proxy",
             Vec::from_iter(proxies).join(", ")
         ),
     };

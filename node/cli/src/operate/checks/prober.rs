@@ -9,7 +9,8 @@ use mesh_config::{CommonConfig, QuicConfig, TransportMode, TransportSettings};
 use mesh_io::clock::WallClock;
 use mesh_io::net::SystemNetwork;
 use mesh_link::connect::{
-    ClientRole, ConnectError, Connector, Dialled, FrameStream, HandshakeError, Remote, Transports,
+    ClientRole, ConnectError, Connector, FrameStream, HandshakeError, OutgoingConnection, Remote,
+    Transports,
 };
 use mesh_link::observe::metrics::{MetricsError, NodeMetrics};
 use mesh_link::quic::endpoint::EndpointParts;
@@ -36,7 +37,7 @@ const ANSWER_MAX: Duration = Duration::from_secs(2);
 /// Keepalive interval. MTU discovery detects a lost probe only when later packets are acknowledged.
 const KEEPALIVE: Duration = Duration::from_millis(50);
 
-/// Dials with the config of the node.
+/// Connects to proxies with the config of the node.
 #[derive(Debug)]
 pub(super) struct Prober {
     pub(super) common: CommonConfig,
@@ -51,7 +52,7 @@ pub(super) struct Prober {
 
 /// A connection that the proxy accepted.
 pub(super) struct AcceptedConnection {
-    dialled: Dialled,
+    outgoing: OutgoingConnection,
     /// The time until the proxy accepted it.
     pub(super) took: Duration,
     /// The name in its certificate.
@@ -62,15 +63,15 @@ pub(super) struct AcceptedConnection {
     pub(super) processes: u8,
 }
 
-/// A failed dial over one transport.
-pub(super) struct DialFailure {
+/// A failed connection attempt over one transport.
+pub(super) struct AttemptFailure {
     /// The finding if no other transport was tried.
     pub(super) finding: Finding,
     /// A short reason, if no proxy has answered.
     pub(super) unreachable: Option<String>,
 }
 
-impl From<Finding> for DialFailure {
+impl From<Finding> for AttemptFailure {
     fn from(finding: Finding) -> Self {
         Self {
             finding,
@@ -79,8 +80,8 @@ impl From<Finding> for DialFailure {
     }
 }
 
-impl From<DialFailure> for Finding {
-    fn from(failure: DialFailure) -> Self {
+impl From<AttemptFailure> for Finding {
+    fn from(failure: AttemptFailure) -> Self {
         failure.finding
     }
 }
@@ -113,11 +114,11 @@ impl Prober {
     }
 
     /// Connects from a new port. A failure that is likely to be temporary is a warning.
-    pub(super) async fn dial(
+    pub(super) async fn attempt(
         &self,
         remote: &Remote,
         transport: PacketTransport,
-    ) -> Result<AcceptedConnection, DialFailure> {
+    ) -> Result<AcceptedConnection, AttemptFailure> {
         let timeout = self.common.quic.handshake_timeout.min(HANDSHAKE_MAX);
         let connect = tokio::time::timeout(timeout, Box::pin(self.connect(remote, transport)));
         let no_answer = format!("no answer within {timeout:?}");
@@ -128,13 +129,13 @@ impl Prober {
         };
         tokio::select! {
             biased;
-            dialled = connect => dialled.map_err(|_| DialFailure {
+            outgoing = connect => outgoing.map_err(|_| AttemptFailure {
                 finding: udp_timeout(address, timeout),
                 unreachable: Some(no_answer),
             })?,
             error = icmp_error(address) => {
                 let finding = network_failure(address, &error);
-                Err(DialFailure { unreachable: Some(finding.found.clone()), finding })
+                Err(AttemptFailure { unreachable: Some(finding.found.clone()), finding })
             }
         }
     }
@@ -143,7 +144,7 @@ impl Prober {
         &self,
         remote: &Remote,
         transport: PacketTransport,
-    ) -> Result<AcceptedConnection, DialFailure> {
+    ) -> Result<AcceptedConnection, AttemptFailure> {
         let started = Instant::now();
         let local_failure = |error: ConnectError| {
             let remedy = "check the limits of this host and the restrictions of this process";
@@ -158,22 +159,22 @@ impl Prober {
             keys: &self.keys,
         };
         let mut connector = Connector::new(&self.transports, parts, self.role, remote.clone());
-        let dialled = if transport == PacketTransport::Udp {
+        let outgoing = if transport == PacketTransport::Udp {
             // The check measures the path, so it does not rely on the MTU of the local route.
             connector.config.mtu_max = self.quic.mtu_max;
             connector.over_udp().await
         } else {
             connector.over_websocket().await
         };
-        let dialled = dialled.map_err(|error| match error {
+        let outgoing = outgoing.map_err(|error| match error {
             HandshakeError::Closed(error) => connection_failure(remote, &error).into(),
-            HandshakeError::Connect(error) => DialFailure {
+            HandshakeError::Connect(error) => AttemptFailure {
                 unreachable: Some(error.to_string()),
                 finding: local_failure(error),
             },
             HandshakeError::WebSocket(error) => websocket_failure(remote, error.to_string()),
         })?;
-        let connection = &dialled.connection;
+        let connection = &outgoing.connection;
         let proxy = identity::identity(connection)
             .map_err(|error| local_failure(ConnectError::protocol(error)))?
             .name;
@@ -200,7 +201,7 @@ impl Prober {
             signed(theirs).saturating_sub(signed(then))
         });
         Ok(AcceptedConnection {
-            dialled,
+            outgoing,
             took: started.elapsed(),
             proxy,
             clock_ahead_ms,
@@ -211,7 +212,7 @@ impl Prober {
 
 impl AcceptedConnection {
     pub(super) fn connection(&self) -> &Connection {
-        &self.dialled.connection
+        &self.outgoing.connection
     }
 
     /// Closes the connection and waits until the close was sent.
@@ -220,7 +221,7 @@ impl AcceptedConnection {
             .close(CloseCode::Done.code().into(), b"it was checked");
         let _ = tokio::time::timeout(
             Duration::from_millis(200),
-            self.dialled.endpoint.wait_idle(),
+            self.outgoing.endpoint.wait_idle(),
         )
         .await;
     }
@@ -267,13 +268,13 @@ fn udp_timeout(remote: SocketAddr, timeout: Duration) -> Finding {
     )
 }
 
-fn websocket_failure(remote: &Remote, why: String) -> DialFailure {
+fn websocket_failure(remote: &Remote, why: String) -> AttemptFailure {
     let found = format!("{remote} does not answer (WebSocket: {why})");
     let remedy = format!(
         "start the proxy, or open TCP port {}; a load balancer in between must forward WebSocket upgrades",
         remote.port()
     );
-    DialFailure {
+    AttemptFailure {
         finding: failure(found, remedy),
         unreachable: Some(why),
     }

@@ -8,8 +8,8 @@ use mesh_link::connect::{AddressUse, ClientRole};
 use mesh_proto::transport_selection::PacketTransport;
 
 use super::CONCURRENCY;
-use super::dial::Prober;
 use super::path::ADDRESSES_MAX;
+use super::prober::Prober;
 
 const RESOLVE_MAX: Duration = Duration::from_secs(5);
 
@@ -39,11 +39,11 @@ pub(crate) async fn connected_processes(spec: &NodeSpec<NodeConfig>) -> Option<u
             }
         }
     }
-    let mut dials = stream::iter(&paths)
-        .map(|(remote, transport)| prober.dial(remote, *transport))
+    let mut attempts = stream::iter(&paths)
+        .map(|(remote, transport)| prober.attempt(remote, *transport))
         .buffer_unordered(CONCURRENCY);
     loop {
-        if let Ok(accepted) = dials.next().await? {
+        if let Ok(accepted) = attempts.next().await? {
             let processes = accepted.processes;
             accepted.close().await;
             return Some(processes);

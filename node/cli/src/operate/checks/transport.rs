@@ -5,11 +5,11 @@ use mesh_link::connect::Remote;
 use mesh_proto::transport_selection::PacketTransport;
 
 use super::Finding;
-use super::dial::{AcceptedConnection, DialFailure, Prober};
+use super::prober::{AcceptedConnection, AttemptFailure, Prober};
 
 const CHECK: &str = "transport";
 
-/// Dials over each transport that the node may use. Returns the connection that the node would keep.
+/// Connects over each transport that the node may use. Returns the connection that the node would keep.
 pub(super) async fn check(
     prober: &Prober,
     remote: &Remote,
@@ -19,8 +19,8 @@ pub(super) async fn check(
         format!(", through the HTTP proxy {}", proxy.address())
     });
     let answers = |over: &str| Finding::ok(CHECK, format!("{remote} answers over {over}"));
-    let over_udp = prober.dial(remote, PacketTransport::Udp);
-    let over_websocket = prober.dial(remote, PacketTransport::WebSocket);
+    let over_udp = prober.attempt(remote, PacketTransport::Udp);
+    let over_websocket = prober.attempt(remote, PacketTransport::WebSocket);
     if prober.mode == TransportMode::Udp {
         return Ok((over_udp.await?, answers("UDP")));
     }
@@ -51,7 +51,7 @@ pub(super) async fn check(
 }
 
 /// An answer of the proxy explains more than the silence of the other transport.
-fn both_failed(remote: &Remote, udp: DialFailure, websocket: DialFailure) -> Finding {
+fn both_failed(remote: &Remote, udp: AttemptFailure, websocket: AttemptFailure) -> Finding {
     match (udp.unreachable, websocket.unreachable) {
         (None, _) => udp.finding,
         (_, None) => websocket.finding,

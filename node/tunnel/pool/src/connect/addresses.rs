@@ -1,4 +1,4 @@
-//! Turns the names of one attempt to connect into the addresses that it dials.
+//! Turns the names of one attempt to connect into the addresses that it tries.
 //!
 //! The attempt calls [`resolve_new`] for all its names at once. A name is configured, advertised by a proxy, or
 //! *remembered*: the agent has connected there before, and tries it in case the configured names fail.
@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use mesh_link::connect::{AddressUse, ConnectErrorKind, Remote};
-use mesh_proto::pool::can_be_dialled;
+use mesh_proto::pool::is_connectable;
 use parking_lot::Mutex;
 use rand::seq::SliceRandom as _;
 
@@ -23,7 +23,7 @@ const REMEMBERED_DELAY: Duration = Duration::from_secs(2);
 /// Resolves a name as [`resolve`] does, and adds the result to `resolved`, which all names of one attempt share.
 ///
 /// A remembered name first waits for [`REMEMBERED_DELAY`], and yields only addresses that are not in `resolved` yet,
-/// because the attempt is already dialling those.
+/// because the attempt is already trying those.
 pub(super) async fn resolve_new(
     context: &PoolContext,
     address: &str,
@@ -79,7 +79,7 @@ async fn resolve(
 /// Selects the addresses to try from those that a name resolves to.
 fn choose(context: &PoolContext, address: &str, resolved: &[Remote]) -> Vec<Remote> {
     // A remote has no IP address if an HTTP proxy resolves its name, so there is nothing to check then.
-    let is_usable = |remote: &&Remote| remote.address.is_none_or(can_be_dialled);
+    let is_usable = |remote: &&Remote| remote.address.is_none_or(is_connectable);
     let mut remotes: Vec<_> = resolved.iter().filter(is_usable).cloned().collect();
     if remotes.len() > ADDRESSES_MAX {
         if context
