@@ -56,7 +56,11 @@ pub struct OpenAdmin {
     pub ext: Ext,
 }
 
-/// Requests a connection to a target. The bytes after the answer belong to that connection.
+/// A *dial*: the request for a connection to a target.
+///
+/// The sender opens a stream with this frame, and waits for an [`Answer`]. The bytes after the answer belong to the
+/// connection to the target. The word has no other meaning: a node that tries to reach a proxy makes a *connection
+/// attempt*.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Dial {
     /// The target that the agent should dial.

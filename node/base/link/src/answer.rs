@@ -1,4 +1,4 @@
-//! Sends the answer to a *dial*, the request for a connection to a target.
+//! Sends the answer to a dial.
 //!
 //! The node that dials opens a stream, sends its request, and waits for one [`Answer`] frame (see [`crate::dial`]). The
 //! agent or proxy at the other end sends that frame with the functions here. After `Opened`, the stream carries the

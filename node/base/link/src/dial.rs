@@ -1,4 +1,4 @@
-//! The client side of a *dial*, the request for a connection to a target, on one QUIC connection.
+//! The client side of a dial, on one QUIC connection.
 //!
 //! Proxies, users and agents all dial with this code, and differ only in which connections they try. For each
 //! connection they make one *attempt*, a [`PendingDial`]: it opens a stream, sends `Open::Dial`, and waits for the

@@ -4,8 +4,7 @@
 //! list after the proxy's hello, and removes it at the end. Other tasks read the list: the [dialer](crate::dialer)
 //! chooses a connection from it, and the admin API reports it.
 //!
-//! In this file, a *dial* is a request for a stream to a target, and not an attempt to connect to a proxy. Proxies send
-//! dials to the agent, and the agent's *own* dials go in the other direction.
+//! Proxies send dials to the agent, and the agent's *own* dials go in the other direction.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

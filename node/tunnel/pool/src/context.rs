@@ -85,8 +85,7 @@ pub struct PoolContext {
     pub node_metrics: NodeMetrics,
     pub metrics: AgentMetrics,
     pub budget: Arc<StallBudget>,
-    /// Set when the agent starts to leave its proxies, and again when it stops accepting *dials*, the proxies' requests
-    /// for streams to its targets.
+    /// Set when the agent starts to leave its proxies, and again when it stops accepting dials.
     pub leaving: watch::Sender<Option<Leave>>,
     /// Counts the agent's work in progress, for which a shutdown waits.
     pub gate: DrainGate,

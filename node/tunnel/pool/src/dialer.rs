@@ -1,10 +1,9 @@
 //! Dials from this agent to targets of other agents, through one of its proxies.
 //!
-//! Here, a *dial* is a request for a stream to a target, and not an attempt to connect to a proxy. Most dials arrive at
-//! an agent. A [`Dialer`] makes them in the other direction, for an embedding application and for the renewal of the
-//! agent's certificate. It tries the agent's [connections](crate::connections), the best first, and makes each attempt
-//! with [`mesh_link::dial`]. It continues with the next connection if the proxy is draining or overloaded, or if the
-//! connection is lost or falls *silent* (stops acknowledging packets) before the answer.
+//! Most dials arrive at an agent. A [`Dialer`] makes them in the other direction, for an embedding application and for
+//! the renewal of the agent's certificate. It tries the agent's [connections](crate::connections), the best first, and
+//! makes each attempt with [`mesh_link::dial`]. It continues with the next connection if the proxy is draining or
+//! overloaded, or if the connection is lost or falls *silent* (stops acknowledging packets) before the answer.
 
 use std::sync::Arc;
 use std::time::Duration;

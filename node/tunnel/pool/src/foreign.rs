@@ -1,5 +1,4 @@
-//! The cluster that a tunnel's pool connects to, and the handler of the *dials* that arrive from there: the requests
-//! for streams to targets.
+//! The cluster that a tunnel's pool connects to, and the handler of the dials that arrive from there.
 //!
 //! With a *tunnel*, a proxy connects to the proxies of another, *foreign* cluster as if it were an agent there. The
 //! proxy passes a [`ForeignCluster`] to [`TunnelPool::start`](crate::tunnel::TunnelPool::start), and implements

@@ -1,9 +1,9 @@
 //! How an agent leaves a proxy: the content of its `Leaving` frames.
 //!
-//! A *dial* is a proxy's request for a stream to one of the agent's targets. If a stopping agent refused dials at once,
-//! they would fail while no other process of its name is connected. It therefore leaves in two steps: first it still
-//! accepts dials, and then it refuses them. It sets [`PoolContext::leaving`](crate::PoolContext::leaving) for each
-//! step, and the task of each connection sends the frame.
+//! If a stopping agent refused dials at once, they would fail while no other process of its name is connected. It
+//! therefore leaves in two steps: first it still accepts dials, and then it refuses them. It sets
+//! [`PoolContext::leaving`](crate::PoolContext::leaving) for each step, and the task of each connection sends the
+//! frame.
 //!
 //! | occasion | accepts dials | deadline for open streams |
 //! |---|---|---|

@@ -9,8 +9,7 @@
 //! - merges the deny list with that of the proxy, and closes when the list covers the proxy;
 //! - sends the agent's services and status to the proxy when they change.
 //!
-//! In this file, a *dial* is a request for a stream to a target. The proxy opens a stream for each of its dials, and
-//! the agent can make dials of its own in the other direction.
+//! The proxy opens a stream for each of its dials, and the agent can make dials of its own in the other direction.
 //!
 //! An orderly end begins when the agent shuts down, the state machine releases the connection, or a
 //! [replacement](crate::replacement) to the same proxy has connected. The agent sends `Leaving`, the proxy stops

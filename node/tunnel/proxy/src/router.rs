@@ -1,4 +1,4 @@
-//! Turns a *dial*, the request for a connection to a target, into a connected stream.
+//! Turns a dial into a connected stream.
 //!
 //! The ingresses, the connections of users, agents and other proxies, and an embedding application all dial through the
 //! `Router`. It checks the permission, looks the agent up in the `AgentDirectory`, and tries the *hops* towards it.

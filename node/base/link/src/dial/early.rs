@@ -3,8 +3,6 @@
 //! Waiting for the answer would cost each connection a round trip. But an attempt may be refused, and the dial repeated
 //! on another QUIC connection, so the bytes must be kept until one attempt has succeeded. The code that dials creates
 //! one [`EarlyBytes`] for the whole dial, and lends it to each attempt, a [`PendingDial`](super::PendingDial).
-//!
-//! A *dial* is here the request for a stream to a target, and not an attempt to connect to a proxy.
 
 use std::future::{pending, poll_fn};
 use std::io;
