@@ -90,8 +90,8 @@ fn flag_wins_over_path_and_path_over_header() {
         ("/api/v1", "x-tenant:t", Some(4)),
         ("/api/v1", "x-tenant:T", Some(5)),
     ] {
-        let fields = head.lines().map(|line| line.split_once(':').unwrap());
-        let headers: Vec<_> = fields
+        let pairs = head.lines().map(|line| line.split_once(':').unwrap());
+        let headers: Vec<_> = pairs
             .map(|(name, value)| (name, value.as_bytes()))
             .collect();
         let select = |service: &str| {

@@ -1,4 +1,4 @@
-//! How a verb reaches a node, and with which identity.
+//! How a command reaches a node, and with which identity.
 
 pub(crate) mod admin;
 pub(crate) mod connection;

@@ -63,7 +63,7 @@ pub(super) fn command(name: &str) -> Command {
     command_for(name, System::LOCAL)
 }
 
-/// Fails if the arguments after the program name a verb that this system lacks.
+/// Fails if the arguments after the program name a command that this system lacks.
 pub(super) fn check_supported(arguments: &[String]) -> Result<(), clap::Error> {
     System::LOCAL.check(arguments).map_err(|why| {
         let text = format!("{why}\n");
@@ -81,7 +81,7 @@ fn command_for(name: &str, system: System) -> Command {
         .restrict(Cli::command())
         .version(env!("CARGO_PKG_VERSION"))
         .after_help(how_to_run(system))
-        .mut_subcommands(|verb| with_examples(verb, "mesh"));
+        .mut_subcommands(|subcommand| with_examples(subcommand, "mesh"));
     let rewrite = |text: &str| program::renamed_help(&system.adapt(text), name);
     let command = with_texts(command, &rewrite).mut_subcommands(with_unwrapped_examples);
     let template = system.adapt(&overview(&command, name));
@@ -126,7 +126,7 @@ fn with_examples(mut command: Command, parent: &str) -> Command {
     if let Some((_, lines)) = EXAMPLES.iter().find(|(of, _)| *of == path) {
         command = command.after_help(format!("Examples:\n  {}", lines.join("\n  ")));
     }
-    command.mut_subcommands(|verb| with_examples(verb, &path))
+    command.mut_subcommands(|subcommand| with_examples(subcommand, &path))
 }
 
 /// Rewrites all texts of the command line.
@@ -136,7 +136,7 @@ fn with_texts(command: Command, rewrite: &dyn Fn(&str) -> String) -> Command {
         Resettable::from(text.map(StyledStr::from))
     };
     let command = command
-        .mut_subcommands(|verb| with_texts(verb, rewrite))
+        .mut_subcommands(|subcommand| with_texts(subcommand, rewrite))
         .mut_args(|argument| {
             let help = rewritten(argument.get_help());
             let long_help = rewritten(argument.get_long_help());
@@ -173,14 +173,17 @@ fn overview(command: &Command, name: &str) -> String {
     let (header, literal) = (styles.get_header(), styles.get_literal());
     let start = command.get_after_help().cloned().unwrap_or_default();
     let mut text = format!("{{about-with-newline}}\n{start}\n\n{{usage-heading}} {{usage}}\n");
-    for (heading, verbs) in GROUPS {
+    for (heading, names) in GROUPS {
         text += &format!("\n{header}{heading}:{header:#}\n");
-        for verb in verbs
+        for subcommand in names
             .iter()
-            .filter_map(|verb| command.find_subcommand(verb))
+            .filter_map(|name| command.find_subcommand(name))
         {
-            let about = verb.get_about().cloned().unwrap_or_default();
-            text += &format!("  {literal}{:<12}{literal:#} {about}\n", verb.get_name());
+            let about = subcommand.get_about().cloned().unwrap_or_default();
+            text += &format!(
+                "  {literal}{:<12}{literal:#} {about}\n",
+                subcommand.get_name()
+            );
         }
     }
     format!(

@@ -1,4 +1,4 @@
-//! The verbs that install a mesh.
+//! The commands that install a mesh.
 
 pub(crate) mod certs;
 pub(crate) mod config;

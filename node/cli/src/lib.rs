@@ -1,4 +1,5 @@
-//! The command line: parses the arguments, and runs their verb. `docs/internals/architecture.md` lists the folders.
+//! The command line: parses the arguments, and runs the command that they name. `docs/internals/architecture.md` lists
+//! the folders.
 //!
 //! It owns the process: threads, signals, the terminal and the exit code. It must not know how a node routes or serves
 //! dials, because a program that embeds a node does not compile this crate.
@@ -39,7 +40,7 @@ use self::terminal::program;
 use self::user::forward;
 use self::user::{kube, login, session, share, ssh, ssh_config, tap};
 
-/// The most arguments that name a verb, as in `help certs serve`.
+/// The most arguments that name a command, as in `help certs serve`.
 const LEADING_ARGUMENTS_MAX: usize = 3;
 
 /// A mesh of reverse tunnels over QUIC: reach services behind NAT and firewalls.
@@ -52,13 +53,13 @@ const LEADING_ARGUMENTS_MAX: usize = 3;
 )]
 pub struct Cli {
     #[command(subcommand)]
-    verb: Option<Verb>,
+    command: Option<Command>,
     #[command(flatten)]
     run: run::RunArgs,
 }
 
 #[derive(Debug, Subcommand)]
-enum Verb {
+enum Command {
     /// Try a whole mesh in one process, with a file server.
     Demo(demo::DemoArgs),
     /// Set up this host as a proxy or an agent, or publish a site.
@@ -68,7 +69,7 @@ enum Verb {
     /// Write, check or show the configuration of a node.
     Config(config::ConfigArgs),
     #[command(flatten)]
-    Inspect(status::InspectVerb),
+    Inspect(status::InspectCommand),
     /// List the connected, gone and missing agents of the cluster.
     Agents(agents::AgentsArgs),
     /// Explain, step by step, why a target can or cannot be reached.
@@ -146,39 +147,39 @@ pub fn parse(version: &'static str) -> Cli {
     Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.format(&mut command).exit())
 }
 
-/// Runs the verb of the arguments.
+/// Runs the command that the arguments name.
 ///
 /// # Errors
 /// A [`CliError`], whose text is for the user.
 pub fn run(cli: Cli) -> Result<(), CliError> {
-    match cli.verb {
-        Some(Verb::Demo(args)) => demo::run(&args),
-        Some(Verb::Setup(args)) => setup::run(&args),
-        Some(Verb::Certs(args)) => certs::run(args),
-        Some(Verb::Config(args)) => config::run(args),
-        Some(Verb::Inspect(verb)) => verb.run(),
-        Some(Verb::Agents(args)) => agents::run(&args),
-        Some(Verb::Explain(args)) => explain::run(&args),
-        Some(Verb::Doctor(args)) => doctor::run(&args),
-        Some(Verb::Services(args)) => services::run(&args),
-        Some(Verb::Sites(args)) => sites::run(&args),
-        Some(Verb::Access(args)) => access::run(&args),
-        Some(Verb::Streams(args)) => streams::run(&args),
-        Some(Verb::Drain(args)) => drain::run(&args),
-        Some(Verb::LogLevel(args)) => log::run(&args),
-        Some(Verb::Debug(args)) => debug::run(&args),
-        Some(Verb::Tunnel(args)) => tunnel::run(&args),
-        Some(Verb::Login(args)) => login::login(&args),
-        Some(Verb::Logout(args)) => login::logout(&args),
-        Some(Verb::Ssh(args)) => ssh::run(&args),
-        Some(Verb::SshConfig(args)) => ssh_config::run(&args),
-        Some(Verb::Kube(args)) => kube::run(&args),
-        Some(Verb::Forward(args)) => forward::run(&args),
-        Some(Verb::Share(args)) => share::run(&args),
-        Some(Verb::Session(args)) => session::run(&args),
-        Some(Verb::Completions(args)) => completions::run(&args),
-        Some(Verb::Manual(args)) => manual::run(&args),
-        Some(Verb::Tap(args)) => tap::run(&args),
+    match cli.command {
+        Some(Command::Demo(args)) => demo::run(&args),
+        Some(Command::Setup(args)) => setup::run(&args),
+        Some(Command::Certs(args)) => certs::run(args),
+        Some(Command::Config(args)) => config::run(args),
+        Some(Command::Inspect(command)) => command.run(),
+        Some(Command::Agents(args)) => agents::run(&args),
+        Some(Command::Explain(args)) => explain::run(&args),
+        Some(Command::Doctor(args)) => doctor::run(&args),
+        Some(Command::Services(args)) => services::run(&args),
+        Some(Command::Sites(args)) => sites::run(&args),
+        Some(Command::Access(args)) => access::run(&args),
+        Some(Command::Streams(args)) => streams::run(&args),
+        Some(Command::Drain(args)) => drain::run(&args),
+        Some(Command::LogLevel(args)) => log::run(&args),
+        Some(Command::Debug(args)) => debug::run(&args),
+        Some(Command::Tunnel(args)) => tunnel::run(&args),
+        Some(Command::Login(args)) => login::login(&args),
+        Some(Command::Logout(args)) => login::logout(&args),
+        Some(Command::Ssh(args)) => ssh::run(&args),
+        Some(Command::SshConfig(args)) => ssh_config::run(&args),
+        Some(Command::Kube(args)) => kube::run(&args),
+        Some(Command::Forward(args)) => forward::run(&args),
+        Some(Command::Share(args)) => share::run(&args),
+        Some(Command::Session(args)) => session::run(&args),
+        Some(Command::Completions(args)) => completions::run(&args),
+        Some(Command::Manual(args)) => manual::run(&args),
+        Some(Command::Tap(args)) => tap::run(&args),
         None => run::run(&cli.run),
     }
 }

@@ -1,4 +1,4 @@
-//! The verbs that examine and control running nodes.
+//! The commands that examine and control running nodes.
 
 pub(crate) mod access;
 pub(crate) mod agents;

@@ -1,4 +1,4 @@
-//! The input, the output and the errors of a verb.
+//! The input, the output and the errors of a command.
 
 pub(crate) mod error;
 pub(crate) mod input;

@@ -1,4 +1,4 @@
-//! The verbs with which people use a mesh.
+//! The commands with which people use a mesh.
 
 pub(crate) mod forward;
 pub(crate) mod kube;

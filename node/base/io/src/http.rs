@@ -1,5 +1,5 @@
-//! HTTP that does not depend on the role of a node. The caller of a relay selects the target of a request,
-//! connects to it, and adds header fields of its own.
+//! HTTP that does not depend on the role of a node. The caller of a relay selects the target of a request, connects to
+//! it, and adds headers of its own.
 //!
 //! | file | subject |
 //! |---|---|
@@ -13,7 +13,7 @@
 //! | `error` | failures of both versions |
 //! | `target_io` | the socket of a target, as hyper sees it |
 //! | `body` | received bodies, which fail if they are incomplete |
-//! | `hop_by_hop` | hop-by-hop header fields, and the protocol that a request needs |
+//! | `hop_by_hop` | hop-by-hop headers, and the protocol that a request needs |
 //! | `request_target` | URLs that `http::Uri` rejects |
 //! | `rewrite` | the host of a site or a share in `Host`, `Origin`, `Referer` and `Location` |
 //! | `refusal` | the head of the mesh's own error responses |

@@ -24,7 +24,7 @@ use super::connect::through_http_proxy;
 /// The target that operators name in `log.level`.
 const LOG_TARGET: &str = "node::proxy::ingress::http::target_tls";
 
-/// ACME requires this field (RFC 8555, section 6.1), and so do many firewalls.
+/// ACME requires this header (RFC 8555, section 6.1), and so do many firewalls.
 const USER_AGENT: &str = concat!("mesh-node/", env!("CARGO_PKG_VERSION"));
 
 /// Why a request has failed.

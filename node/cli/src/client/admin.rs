@@ -55,7 +55,7 @@ pub(crate) struct AdminClient {
     url: String,
     /// The possible tokens, in the order in which they are tried.
     tokens: Vec<String>,
-    /// Whether the user has a login, which the verb does not use.
+    /// Whether the user has a login, which the command does not use.
     ignores_login: bool,
 }
 

@@ -1,4 +1,4 @@
-//! The connection of a verb to a proxy, over the transport that works.
+//! The connection of a command to a proxy, over the transport that works.
 
 use std::sync::Arc;
 use std::time::Duration;

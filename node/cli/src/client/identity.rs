@@ -1,4 +1,4 @@
-//! The identity and the proxies of a verb: those of `--identity` and `--proxy`, or else those of the login.
+//! The identity and the proxies of a command: those of `--identity` and `--proxy`, or else those of the login.
 //!
 //! | file | contents |
 //! |---|---|
@@ -43,20 +43,20 @@ pub(crate) struct UserIdentity {
 }
 
 impl UserIdentity {
-    /// Loads the identity of `--identity`, or else the current login, for `verb`.
+    /// Loads the identity of `--identity`, or else the current login, for `command`.
     ///
     /// # Errors
     /// If there is neither, or it is not a user's valid certificate.
     pub(crate) fn select(
         named: Option<&Path>,
         logins: &Logins,
-        verb: &str,
+        command: &str,
     ) -> Result<Self, CliError> {
         if let Some(path) = named.filter(|path| !path.as_os_str().is_empty()) {
-            return Self::load(path, "--identity", verb);
+            return Self::load(path, "--identity", command);
         }
         match logins.current()? {
-            Some(login) => Self::load(login.path(), "the login", verb),
+            Some(login) => Self::load(login.path(), "the login", command),
             None if logins.all().is_ok_and(|all| !all.is_empty()) => Err(CliError::Usage(format!(
                 "no login is selected: run `{PROGRAM} login --use CLUSTER`, with a cluster of `{PROGRAM} login --list`"
             ))),
@@ -67,13 +67,13 @@ impl UserIdentity {
         }
     }
 
-    /// Loads a file, for `verb`. Errors call it `argument`.
+    /// Loads a file, for `command`. Errors call it `argument`.
     ///
     /// # Errors
     /// If it is not a user's valid certificate.
-    pub(crate) fn load(path: &Path, argument: &str, verb: &str) -> Result<Self, CliError> {
+    pub(crate) fn load(path: &Path, argument: &str, command: &str) -> Result<Self, CliError> {
         let file = IdentityFile::new(path);
-        let (credentials, proxies) = file.load(argument, verb)?;
+        let (credentials, proxies) = file.load(argument, command)?;
         Ok(Self {
             file,
             credentials: Arc::new(credentials),

@@ -1,4 +1,4 @@
-//! `mesh manual`: the pages that `man` shows, one for each verb.
+//! `mesh manual`: the pages that `man` shows, one for each command.
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};
@@ -57,6 +57,6 @@ fn write_pages(command: &Command, directory: &Path) -> io::Result<()> {
     fs::write(directory.join(man.get_filename()), page)?;
     command
         .get_subcommands()
-        .filter(|verb| !verb.is_hide_set())
-        .try_for_each(|verb| write_pages(verb, directory))
+        .filter(|subcommand| !subcommand.is_hide_set())
+        .try_for_each(|subcommand| write_pages(subcommand, directory))
 }

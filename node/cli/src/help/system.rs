@@ -4,8 +4,8 @@ use clap::Command;
 use mesh_os::shell::Shell;
 use mesh_os::{Feature, Unsupported};
 
-/// The verbs that need a feature. Without it they are refused, and no help, completion or suggestion has them.
-const VERBS: &[(&[&str], Feature)] = &[
+/// The commands that need a feature. Without it they are refused, and no help, completion or suggestion has them.
+const COMMANDS_BY_FEATURE: &[(&[&str], Feature)] = &[
     (&["demo"], Feature::Demo),
     (&["setup", "cluster"], Feature::Proxy),
     (&["setup", "proxy"], Feature::Proxy),
@@ -23,7 +23,7 @@ const VERBS: &[(&[&str], Feature)] = &[
     (&["session"], Feature::Sessions),
     (&["manual"], Feature::ManPages),
     (&["tap"], Feature::Tap),
-    // Other tools have these verbs.
+    // Other tools have these commands.
     (&["proxy"], Feature::Proxy),
     (&["server"], Feature::Proxy),
 ];
@@ -73,29 +73,34 @@ impl System {
         shell: Shell::LOCAL,
     };
 
-    /// Fails if the arguments after the program call a verb that this system lacks, or request its help.
+    /// Fails if the arguments after the program call a command that this system lacks, or request its help.
     pub(super) fn check(self, arguments: &[String]) -> Result<(), Unsupported> {
         let words = arguments.iter().map(String::as_str);
         let words: Vec<_> = words.filter(|word| *word != "help").collect();
-        let called = VERBS.iter().find(|(path, _)| words.starts_with(path));
+        let called = COMMANDS_BY_FEATURE
+            .iter()
+            .find(|(path, _)| words.starts_with(path));
         match called {
             Some((_, feature)) if !(self.has)(*feature) => Err(Unsupported(*feature)),
             Some(_) | None => Ok(()),
         }
     }
 
-    /// Removes the verbs that this system lacks, and the role `proxy` from the help of `--role`.
+    /// Removes the commands that this system lacks, and the role `proxy` from the help of `--role`.
     pub(super) fn restrict(self, mut root: Command) -> Command {
-        let lacking = VERBS.iter().filter(|(_, feature)| !(self.has)(*feature));
+        let lacking = COMMANDS_BY_FEATURE
+            .iter()
+            .filter(|(_, feature)| !(self.has)(*feature));
         for (path, _) in lacking {
-            root = without_verb(root, "mesh", path);
+            root = without_subcommand(root, "mesh", path);
         }
         // Without services, `setup remove` only explains what to do instead.
-        root = root.mut_subcommands(|verb| {
-            if verb.get_name() == "setup" {
-                verb.mut_subcommand("remove", |verb| verb.hide(!self.has_services))
+        root = root.mut_subcommands(|subcommand| {
+            if subcommand.get_name() == "setup" {
+                subcommand
+                    .mut_subcommand("remove", |subcommand| subcommand.hide(!self.has_services))
             } else {
-                verb
+                subcommand
             }
         });
         if (self.has)(Feature::Proxy) {
@@ -118,23 +123,23 @@ impl System {
     }
 }
 
-/// clap completes and suggests a hidden verb, and cannot remove one. This therefore copies its parent, whose name is
-/// `name`.
-fn without_verb(parent: Command, name: &'static str, path: &[&'static str]) -> Command {
+/// clap completes and suggests a hidden subcommand, and cannot remove one. This therefore copies its parent, whose name
+/// is `name`.
+fn without_subcommand(parent: Command, name: &'static str, path: &[&'static str]) -> Command {
     let Some((first, rest)) = path.split_first() else {
         return parent;
     };
     if !rest.is_empty() {
-        return parent.mut_subcommands(|verb| {
-            if verb.get_name() == *first {
-                without_verb(verb, first, rest)
+        return parent.mut_subcommands(|subcommand| {
+            if subcommand.get_name() == *first {
+                without_subcommand(subcommand, first, rest)
             } else {
-                verb
+                subcommand
             }
         });
     }
     let others = parent.get_subcommands();
-    let others = others.filter(|verb| verb.get_name() != *first);
+    let others = others.filter(|subcommand| subcommand.get_name() != *first);
     let mut copy = Command::new(name)
         .display_order(parent.get_display_order())
         .subcommand_required(parent.is_subcommand_required_set())
@@ -223,7 +228,7 @@ mod tests {
         );
         let script = String::from_utf8(script).unwrap();
         assert!(script.contains("'mesh;setup;remove'"));
-        for (path, _) in VERBS {
+        for (path, _) in COMMANDS_BY_FEATURE {
             assert!(
                 !help.contains(&format!("mesh {}", path.join(" "))),
                 "{path:?}"
@@ -248,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn lacking_verbs_are_refused_with_any_arguments() {
+    fn lacking_commands_are_refused_with_any_arguments() {
         let check = |system: System, line: &str| system.check(&shlex::split(line).unwrap());
         for (line, feature) in [
             ("demo", Feature::Demo),
@@ -266,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn lacking_verbs_are_not_suggested() {
+    fn lacking_commands_are_not_suggested() {
         for (typed, advice) in [("sesion", "'session'"), ("run", "--role proxy")] {
             let error = |system| {
                 let matches = command_for("mesh", system).try_get_matches_from(["mesh", typed]);

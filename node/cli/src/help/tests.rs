@@ -10,7 +10,7 @@ use mesh_os::shell::Shell;
 
 use super::{EXAMPLES, GROUPS, System, command, command_for};
 
-/// A system that has all verbs.
+/// A system that has all commands.
 pub(super) const COMPLETE: System = System {
     has: |_| true,
     has_services: true,
@@ -25,8 +25,11 @@ fn commands() -> Vec<Command> {
 pub(super) fn commands_of(system: System) -> Vec<Command> {
     fn add(command: &Command, all: &mut Vec<Command>) {
         all.push(command.clone());
-        for verb in command.get_subcommands().filter(|verb| !verb.is_hide_set()) {
-            add(verb, all);
+        for subcommand in command
+            .get_subcommands()
+            .filter(|subcommand| !subcommand.is_hide_set())
+        {
+            add(subcommand, all);
         }
     }
     let mut root = command_for("mesh", system)
@@ -36,8 +39,8 @@ pub(super) fn commands_of(system: System) -> Vec<Command> {
     root.build();
     let mut all = vec![root.clone()];
     for name in GROUPS.iter().flat_map(|(_, names)| *names) {
-        if let Some(verb) = root.find_subcommand(name) {
-            add(verb, &mut all);
+        if let Some(subcommand) = root.find_subcommand(name) {
+            add(subcommand, &mut all);
         }
     }
     all
@@ -67,8 +70,11 @@ fn the_overview_begins_with_the_roles_and_lists_each_command_once() {
     let help = root.render_help().to_string();
     let (start, rest) = help.split_once("Usage:").unwrap();
     assert!(start.contains("--role proxy") && start.contains("--role agent"));
-    for verb in root.get_subcommands().filter(|verb| !verb.is_hide_set()) {
-        let entry = format!("  {} ", verb.get_name());
+    for subcommand in root
+        .get_subcommands()
+        .filter(|subcommand| !subcommand.is_hide_set())
+    {
+        let entry = format!("  {} ", subcommand.get_name());
         let lines: Vec<_> = rest
             .lines()
             .filter(|line| line.starts_with(&entry))

@@ -21,11 +21,11 @@ use crate::terminal::program::invocation;
 #[derive(Debug, Args)]
 pub(crate) struct ConfigArgs {
     #[command(subcommand)]
-    verb: Verb,
+    command: ConfigCommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum Verb {
+enum ConfigCommand {
     /// Print a config file to start from, in which every key is explained.
     Init(init::InitArgs),
     /// List all errors of a configuration, each with its place and remedy.
@@ -72,11 +72,11 @@ struct ShowArgs {
 /// # Errors
 /// [`CliError::Usage`] with all errors of the configuration, one per line.
 pub(crate) fn run(args: ConfigArgs) -> Result<(), CliError> {
-    let text = match args.verb {
-        Verb::Init(args) => return print(&init::run(&args)?),
-        Verb::Check(args) if args.skip_missing_files => check_without_files(&args)?,
-        Verb::Check(args) => summary(&args, check(&args)?),
-        Verb::Show(ShowArgs { json, source }) => {
+    let text = match args.command {
+        ConfigCommand::Init(args) => return print(&init::run(&args)?),
+        ConfigCommand::Check(args) if args.skip_missing_files => check_without_files(&args)?,
+        ConfigCommand::Check(args) => summary(&args, check(&args)?),
+        ConfigCommand::Show(ShowArgs { json, source }) => {
             let loaded = loaded(&source, &ConfigFiles::Disk)?;
             let shown = if json {
                 loaded
@@ -90,8 +90,8 @@ pub(crate) fn run(args: ConfigArgs) -> Result<(), CliError> {
                 CliError::Failed(format!("the configuration cannot be written: {error}"))
             })?
         }
-        Verb::Recover(args) => return recover::run(&args),
-        Verb::Schema => format!("{:#}\n", mesh_config::schema()),
+        ConfigCommand::Recover(args) => return recover::run(&args),
+        ConfigCommand::Schema => format!("{:#}\n", mesh_config::schema()),
     };
     print(&text)
 }

@@ -1,7 +1,7 @@
 //! `mesh setup`: writes and changes the ordinary files of a node, starts its unit, and checks the result. It has no state besides those files.
 //!
-//! Each verb has a file in `setup/`. It makes a plan (`plan.rs`), which tries the new config in memory. `execute.rs`
-//! then carries the plan out, and `verify.rs` checks the result.
+//! Each subcommand has a file in `setup/`. It makes a plan (`plan.rs`), which tries the new config in memory.
+//! `execute.rs` then carries the plan out, and `verify.rs` checks the result.
 
 mod agent;
 mod allow;
@@ -54,11 +54,11 @@ use crate::terminal::program::invocation;
 #[derive(Debug, Args)]
 pub(crate) struct SetupArgs {
     #[command(subcommand)]
-    verb: Verb,
+    command: SetupCommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum Verb {
+enum SetupCommand {
     /// Set up the first public host: CA, proxy, signer, and an administrator's join file.
     Cluster(cluster::ClusterArgs),
     /// Set up an agent from its join file, or from an enrolment file.
@@ -124,22 +124,22 @@ struct ListenerArgs {
 pub(crate) fn run(args: &SetupArgs) -> Result<(), CliError> {
     // The accounts of the units must be able to enter new parent directories. Everything else gets an explicit mode.
     mesh_os::service::files::reset_umask();
-    match &args.verb {
-        Verb::Cluster(args) => cluster::run(args),
-        Verb::Agent(args) => agent::run(args),
-        Verb::Proxy(args) => joining::proxy(args),
-        Verb::Source(args) => sharing::source(args),
-        Verb::Follow(args) => sharing::follow(args),
-        Verb::Allow(args) => allow::run(args),
-        Verb::Deny(args) => deny::run(args),
-        Verb::Site(args) => site::run(args),
-        Verb::Password(args) => password::run(args),
-        Verb::Port(args) => port::run(args),
-        Verb::User(args) => user::run(args),
-        Verb::Sso(args) => sso::run(args),
-        Verb::Ssh(args) => ssh::run(args),
-        Verb::Renew(args) => renew::run(args),
-        Verb::Remove(args) => service::remove::run(args),
+    match &args.command {
+        SetupCommand::Cluster(args) => cluster::run(args),
+        SetupCommand::Agent(args) => agent::run(args),
+        SetupCommand::Proxy(args) => joining::proxy(args),
+        SetupCommand::Source(args) => sharing::source(args),
+        SetupCommand::Follow(args) => sharing::follow(args),
+        SetupCommand::Allow(args) => allow::run(args),
+        SetupCommand::Deny(args) => deny::run(args),
+        SetupCommand::Site(args) => site::run(args),
+        SetupCommand::Password(args) => password::run(args),
+        SetupCommand::Port(args) => port::run(args),
+        SetupCommand::User(args) => user::run(args),
+        SetupCommand::Sso(args) => sso::run(args),
+        SetupCommand::Ssh(args) => ssh::run(args),
+        SetupCommand::Renew(args) => renew::run(args),
+        SetupCommand::Remove(args) => service::remove::run(args),
     }
 }
 

@@ -21,11 +21,11 @@ use crate::terminal::table::{span, table};
 #[derive(Debug, Args)]
 pub(crate) struct TunnelArgs {
     #[command(subcommand)]
-    verb: TunnelVerb,
+    command: TunnelCommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum TunnelVerb {
+enum TunnelCommand {
     /// List the tunnels and their states.
     Ls(ListArgs),
     /// Store a tunnel, change it, or renew its time to live.
@@ -90,10 +90,10 @@ struct DeleteArgs {
 /// [`CliError::Usage`] for an invalid tunnel; [`CliError::Failed`] if the node does not answer, or
 /// refuses.
 pub(crate) fn run(args: &TunnelArgs) -> Result<(), CliError> {
-    match &args.verb {
-        TunnelVerb::Ls(args) => show(&args.admin, &args.output, "/api/v1/tunnels", list_text),
-        TunnelVerb::Upsert(args) => upsert(args),
-        TunnelVerb::Del(args) => delete(args),
+    match &args.command {
+        TunnelCommand::Ls(args) => show(&args.admin, &args.output, "/api/v1/tunnels", list_text),
+        TunnelCommand::Upsert(args) => upsert(args),
+        TunnelCommand::Del(args) => delete(args),
     }
 }
 

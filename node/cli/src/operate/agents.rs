@@ -22,13 +22,13 @@ use crate::terminal::table::{Tone, millis, or_dash, span, table, toned_table};
 #[command(args_conflicts_with_subcommands = true)]
 pub(crate) struct AgentsArgs {
     #[command(subcommand)]
-    verb: Option<AgentsVerb>,
+    command: Option<AgentsCommand>,
     #[command(flatten)]
     list: ListArgs,
 }
 
 #[derive(Debug, Subcommand)]
-enum AgentsVerb {
+enum AgentsCommand {
     /// Close the connections of agents to this proxy; the agents may reconnect.
     Kick(KickArgs),
     /// Remove agents in the state `gone` from the list of this host's proxy, or else of all proxies of the login.
@@ -68,10 +68,10 @@ struct ListArgs {
 /// # Errors
 /// If the node does not answer, is an agent, or does not know the agent.
 pub(crate) fn run(args: &AgentsArgs) -> Result<(), CliError> {
-    match &args.verb {
+    match &args.command {
         None => list(&args.list),
-        Some(AgentsVerb::Kick(args)) => kick(args),
-        Some(AgentsVerb::Forget(args)) => forget::run(args, "/api/v1/agents"),
+        Some(AgentsCommand::Kick(args)) => kick(args),
+        Some(AgentsCommand::Forget(args)) => forget::run(args, "/api/v1/agents"),
     }
 }
 

@@ -17,11 +17,11 @@ use crate::terminal::table::bytes;
 #[derive(Debug, Args)]
 pub(crate) struct DebugArgs {
     #[command(subcommand)]
-    verb: DebugVerb,
+    command: DebugCommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum DebugVerb {
+enum DebugCommand {
     /// Write config, metrics, state, last log lines and limits of a running node to one archive. It
     /// contains names and addresses, but no secrets.
     Bundle(BundleArgs),
@@ -41,7 +41,7 @@ struct BundleArgs {
 /// # Errors
 /// If the node does not answer or refuses, or the file cannot be written.
 pub(crate) fn run(args: &DebugArgs) -> Result<(), CliError> {
-    let DebugVerb::Bundle(args) = &args.verb;
+    let DebugCommand::Bundle(args) = &args.command;
     admin::with_node_client(&args.admin, async |client| {
         client.require_single_node()?;
         let path = match &args.output {

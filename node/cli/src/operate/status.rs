@@ -22,7 +22,7 @@ use crate::terminal::table::{Tone, millis, or_dash, span, table, toned_table};
 const INGRESS_LINES_MAX: usize = 20;
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum InspectVerb {
+pub(crate) enum InspectCommand {
     /// Show the state and the problems of a node and its mesh.
     Status(StatusArgs),
     /// List the other proxies, as known to a running proxy.
@@ -31,7 +31,7 @@ pub(crate) enum InspectVerb {
     Routes(RoutesArgs),
 }
 
-impl InspectVerb {
+impl InspectCommand {
     pub(crate) fn run(&self) -> Result<(), CliError> {
         match self {
             Self::Status(args) => status(args),
@@ -61,7 +61,7 @@ pub(crate) struct StatusArgs {
 #[command(args_conflicts_with_subcommands = true)]
 pub(crate) struct PeersArgs {
     #[command(subcommand)]
-    verb: Option<PeersVerb>,
+    command: Option<PeersCommand>,
     #[command(flatten)]
     admin: AdminArgs,
     #[command(flatten)]
@@ -69,7 +69,7 @@ pub(crate) struct PeersArgs {
 }
 
 #[derive(Debug, Subcommand)]
-enum PeersVerb {
+enum PeersCommand {
     /// Stop expecting the return of stopped proxies, at this host's proxy, or else at all proxies of the login.
     Forget(ForgetArgs),
 }
@@ -143,7 +143,7 @@ fn problem_count(count: usize) -> Option<String> {
 /// # Errors
 /// If the node does not answer, or is an agent.
 pub(crate) fn peers(args: &PeersArgs) -> Result<(), CliError> {
-    if let Some(PeersVerb::Forget(args)) = &args.verb {
+    if let Some(PeersCommand::Forget(args)) = &args.command {
         return forget::run(args, "/api/v1/absent-peers");
     }
     let text = |peers: &Vec<Peer>| peers_text(peers);

@@ -1,4 +1,4 @@
-//! The runtime on which a verb runs, and the signals that end it.
+//! The runtime on which a command runs, and the signals that end it.
 
 use std::pin::{Pin, pin};
 use std::time::Duration;
@@ -35,23 +35,25 @@ impl Signals {
     }
 }
 
-/// Runs a verb other than a node.
+/// Runs a command other than a node.
 ///
 /// # Errors
-/// The error of the verb, or [`CliError::Failed`] if the runtime cannot start.
-pub(crate) fn block_on<T>(verb: impl Future<Output = Result<T, CliError>>) -> Result<T, CliError> {
-    block_on_with_grace(pin!(verb), BLOCKED_GRACE)?
+/// The error of the command, or [`CliError::Failed`] if the runtime cannot start.
+pub(crate) fn block_on<T>(
+    command: impl Future<Output = Result<T, CliError>>,
+) -> Result<T, CliError> {
+    block_on_with_grace(pin!(command), BLOCKED_GRACE)?
 }
 
-/// Like [`block_on`]. Blocking work, such as a resolver that does not respond, gets `grace` after the end of the verb.
-/// The verb is a trait object, because the runtime's code is compiled for each type of future.
+/// Like [`block_on`]. Blocking work, such as a resolver that does not respond, gets `grace` after the end of the
+/// command. The command is a trait object, because the runtime's code is compiled for each type of future.
 pub(crate) fn block_on_with_grace<T>(
-    verb: Pin<&mut dyn Future<Output = T>>,
+    command: Pin<&mut dyn Future<Output = T>>,
     grace: Duration,
 ) -> Result<T, CliError> {
     let runtime =
         single_threaded().map_err(|error| CliError::Failed(format!("cannot start: {error}")))?;
-    let outcome = runtime.block_on(verb);
+    let outcome = runtime.block_on(command);
     runtime.shutdown_timeout(grace);
     Ok(outcome)
 }
@@ -69,10 +71,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_verb_ends_although_a_lookup_hangs() {
+    fn a_command_ends_although_a_lookup_hangs() {
         let (release, released) = std::sync::mpsc::sync_channel::<()>(0);
         let (start, started) = tokio::sync::oneshot::channel();
-        let verb = async {
+        let command = async {
             #[expect(clippy::disallowed_methods, reason = "the resolver runs like this")]
             let lookup = tokio::task::spawn_blocking(move || {
                 start.send(()).unwrap();
@@ -81,7 +83,7 @@ mod tests {
             started.await.unwrap();
             Ok([lookup])
         };
-        let [lookup] = block_on(verb).unwrap();
+        let [lookup] = block_on(command).unwrap();
         assert!(!lookup.is_finished());
         release.send(()).unwrap();
     }

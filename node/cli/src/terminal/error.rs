@@ -1,14 +1,14 @@
-//! The failure of a verb.
+//! The failure of a command.
 
 use std::process::ExitCode;
 
-/// The failure of a verb; the variant determines the exit code.
+/// The failure of a command; the variant determines the exit code.
 #[derive(Debug, thiserror::Error)]
 pub enum CliError {
     /// Wrong usage or configuration: exit code 2.
     #[error("{0}")]
     Usage(String),
-    /// The verb failed: exit code 1.
+    /// The command failed: exit code 1.
     #[error("{0}")]
     Failed(String),
 }

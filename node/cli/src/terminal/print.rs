@@ -1,4 +1,4 @@
-//! Output of a verb that ends after printing.
+//! Output of a command that ends after printing.
 //!
 //! A closed pipe is not an error, because readers such as `head` close it once they have enough.
 

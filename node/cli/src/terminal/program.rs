@@ -97,7 +97,7 @@ mod tests {
         );
     }
 
-    /// Every text of every verb and argument is covered.
+    /// Every text of every subcommand and argument is covered.
     #[test]
     fn help_uses_the_program_name() {
         fn check(command: &mut Command, examples: &mut usize) {
@@ -106,8 +106,8 @@ mod tests {
                 assert!(!help.contains(default), "{default} in {help}");
             }
             *examples += help.matches("\n  node ").count();
-            for verb in command.get_subcommands_mut() {
-                check(verb, examples);
+            for subcommand in command.get_subcommands_mut() {
+                check(subcommand, examples);
             }
         }
         let mut examples = 0;

@@ -15,11 +15,11 @@ use crate::terminal::error::CliError;
 #[derive(Debug, Args)]
 pub(crate) struct KubeArgs {
     #[command(subcommand)]
-    verb: KubeVerb,
+    command: KubeCommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum KubeVerb {
+enum KubeCommand {
     /// Print the manifests of an agent, for `kubectl apply -f -`.
     Install(install::InstallArgs),
     /// Add the cluster of an agent to the kubeconfig, so that kubectl uses the identity of the mesh.
@@ -40,9 +40,9 @@ struct UserArgs {
 }
 
 pub(crate) fn run(args: &KubeArgs) -> Result<(), CliError> {
-    match &args.verb {
-        KubeVerb::Install(args) => install::run(args),
-        KubeVerb::Login(args) => login::run(args),
-        KubeVerb::Credential(args) => credential::run(args),
+    match &args.command {
+        KubeCommand::Install(args) => install::run(args),
+        KubeCommand::Login(args) => login::run(args),
+        KubeCommand::Credential(args) => credential::run(args),
     }
 }

@@ -31,12 +31,12 @@ use crate::terminal::error::CliError;
 #[derive(Debug, Args)]
 pub(crate) struct SessionArgs {
     #[command(subcommand)]
-    verb: SessionVerb,
+    command: SessionCommand,
     #[command(flatten)]
     options: SessionOptions,
 }
 
-/// The options of all verbs.
+/// The options of all subcommands.
 #[derive(Debug, Clone, Args)]
 struct SessionOptions {
     /// A proxy, HOST[:PORT] or a URL; may be repeated, or a list with commas.
@@ -62,14 +62,14 @@ struct SessionOptions {
 }
 
 #[derive(Debug, Subcommand)]
-enum SessionVerb {
+enum SessionCommand {
     /// Run a command with the names, variables and files of a workload.
     ///
     /// Uses the running session of the workload, or starts one that ends with its last command. Exits with the
     /// command's code; with 125 if the session failed, and with 126 or 127 if the command could not be started.
     Exec(exec::ExecArgs),
     /// Start a session for commands in other terminals, until Ctrl-C.
-    Start(start::StartVerbArgs),
+    Start(start::StartCommandArgs),
     /// Print the variables of a workload, or write them to a file.
     Env(env::EnvArgs),
     /// Send requests to a service to your own port, until the running session ends.
@@ -104,42 +104,43 @@ enum SessionVerb {
     ServeVolume(ServeVolume),
 }
 
-/// Runs a verb. No other thread may exist yet, because the kernel lets only a single one change its user namespace.
+/// Runs a subcommand. No other thread may exist yet, because the kernel lets only a single one change its user
+/// namespace.
 pub(crate) fn run(args: &SessionArgs) -> Result<(), CliError> {
     let options = &args.options;
-    match &args.verb {
-        SessionVerb::Exec(args) => exec::main(args, options),
-        SessionVerb::Start(args) => block_on(start::run(args.clone(), options.clone())),
-        SessionVerb::Env(args) => block_on(env::run(args, options)),
-        SessionVerb::Intercept(args) => block_on(intercept::intercept(args, options)),
-        SessionVerb::Flag(args) => block_on(flag::run(args, options)),
-        SessionVerb::Expose(args) => block_on(intercept::expose(args, options)),
-        SessionVerb::Mount(args) => block_on(mount::run(args, options)),
-        SessionVerb::List => block_on(manage::list(options.json)),
-        SessionVerb::Close(args) => block_on(manage::close(args, options.json)),
-        SessionVerb::Doctor {
+    match &args.command {
+        SessionCommand::Exec(args) => exec::main(args, options),
+        SessionCommand::Start(args) => block_on(start::run(args.clone(), options.clone())),
+        SessionCommand::Env(args) => block_on(env::run(args, options)),
+        SessionCommand::Intercept(args) => block_on(intercept::intercept(args, options)),
+        SessionCommand::Flag(args) => block_on(flag::run(args, options)),
+        SessionCommand::Expose(args) => block_on(intercept::expose(args, options)),
+        SessionCommand::Mount(args) => block_on(mount::run(args, options)),
+        SessionCommand::List => block_on(manage::list(options.json)),
+        SessionCommand::Close(args) => block_on(manage::close(args, options.json)),
+        SessionCommand::Doctor {
             apparmor_profile: true,
         } => crate::terminal::print::print(include_str!("session/apparmor-profile")),
-        SessionVerb::Doctor { .. } => block_on(manage::doctor(options.json)),
-        SessionVerb::NamespaceInit { directory } => {
+        SessionCommand::Doctor { .. } => block_on(manage::doctor(options.json)),
+        SessionCommand::NamespaceInit { directory } => {
             init::enter().map_err(into_cli_error)?;
             directory
                 .as_ref()
                 .map_or(Ok(()), |directory| block_on(init::serve(directory)))
         }
-        SessionVerb::HostNames => {
+        SessionCommand::HostNames => {
             block_on(async { host_names::root::serve(start::SessionSignals::new()?.next()).await })
         }
-        SessionVerb::ServeVolume(volume) => {
+        SessionCommand::ServeVolume(volume) => {
             volume.prepare().map_err(into_cli_error)?;
             block_on(volume.run())
         }
-        SessionVerb::Launch(launch) => exec::exit(exec::launch(launch).map_err(into_cli_error)),
+        SessionCommand::Launch(launch) => exec::exit(exec::launch(launch).map_err(into_cli_error)),
     }
 }
 
-fn block_on<T>(verb: impl Future<Output = anyhow::Result<T>>) -> Result<T, CliError> {
-    block_on_with_grace(pin!(verb), Duration::ZERO)?.map_err(into_cli_error)
+fn block_on<T>(command: impl Future<Output = anyhow::Result<T>>) -> Result<T, CliError> {
+    block_on_with_grace(pin!(command), Duration::ZERO)?.map_err(into_cli_error)
 }
 
 fn into_cli_error(error: anyhow::Error) -> CliError {

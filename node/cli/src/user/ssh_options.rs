@@ -53,9 +53,9 @@ pub(super) struct SshOptions {
 }
 
 impl SshOptions {
-    pub(super) fn new(args: &SshOptionArgs, verb: &str) -> Result<Self, CliError> {
+    pub(super) fn new(args: &SshOptionArgs, command: &str) -> Result<Self, CliError> {
         let logins = Logins::of_user();
-        let identity = UserIdentity::select(args.identity.as_deref(), &logins, verb)?;
+        let identity = UserIdentity::select(args.identity.as_deref(), &logins, command)?;
         let proxies = identity.config(&args.proxy, &logins)?.proxies;
         let no_path =
             |error| CliError::Failed(format!("cannot determine an absolute path: {error}"));

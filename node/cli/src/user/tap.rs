@@ -11,11 +11,11 @@ use crate::terminal::error::CliError;
 #[derive(Debug, Args)]
 pub(crate) struct TapArgs {
     #[command(subcommand)]
-    verb: TapVerb,
+    command: TapCommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum TapVerb {
+enum TapCommand {
     /// Redirect the ports that agents name, and split their traffic.
     Run,
     /// Connect standard input and output to the tap in the working directory.
@@ -27,11 +27,11 @@ enum TapVerb {
 }
 
 pub(crate) fn run(args: &TapArgs) -> Result<(), CliError> {
-    let result = match args.verb {
-        TapVerb::Run => return process::run(),
-        TapVerb::Connect => process::connect(),
-        TapVerb::Wait => wait(),
-        TapVerb::Files => mesh_develop::workload::serve_pod_volume(),
+    let result = match args.command {
+        TapCommand::Run => return process::run(),
+        TapCommand::Connect => process::connect(),
+        TapCommand::Wait => wait(),
+        TapCommand::Files => mesh_develop::workload::serve_pod_volume(),
     };
     result.map_err(|error| CliError::Failed(format!("{error:#}")))
 }

@@ -6,7 +6,7 @@ use mesh_proto::transport_selection::PacketTransport;
 
 use super::{Event, ReplaceReason, TransportEvent};
 
-/// What a verb reports about its connection.
+/// What a command reports about its connection.
 pub enum Notice<'a> {
     /// An event, with the transport of the latest connection.
     Event(&'a Event, PacketTransport),

@@ -130,10 +130,10 @@ impl Endpoints {
     fn route(&mut self, head: &Parts, body: &[u8]) -> Result<Answer> {
         let prefix = self.behaviour.issuer_path.trim_end_matches('/');
         let path = head.uri.path().strip_prefix(prefix).context("not_found")?;
-        let field = |name| head.headers.get(name).and_then(|it| it.to_str().ok());
-        let credential = field(AUTHORIZATION).unwrap_or_default();
+        let header = |name| head.headers.get(name).and_then(|it| it.to_str().ok());
+        let credential = header(AUTHORIZATION).unwrap_or_default();
         let form = || {
-            let kind = field(CONTENT_TYPE).unwrap_or_default();
+            let kind = header(CONTENT_TYPE).unwrap_or_default();
             let is_form = kind.starts_with("application/x-www-form-urlencoded");
             ensure!(is_form, "invalid_request");
             Form::parse(body)
@@ -143,7 +143,7 @@ impl Endpoints {
             ("GET", DISCOVERY) => self.discovery(),
             ("GET", "/jwks") => {
                 // Kubernetes has only this type.
-                let accepted = field(http::header::ACCEPT).unwrap_or("*/*");
+                let accepted = header(http::header::ACCEPT).unwrap_or("*/*");
                 let is_accepted = accepted.contains("jwk-set+json") || accepted.contains("*/*");
                 ensure!(is_accepted, "not_acceptable");
                 self.key_set()

@@ -19,7 +19,7 @@ use crate::tasks::when_woken;
 /// The limit of hyper's buffer for a connection, in bytes. The head of a response must fit.
 pub(super) const BUFFER_BYTES_MAX: usize = 256 << 10;
 
-/// The maximum number of header fields in a response.
+/// The maximum number of headers in a response.
 const HEADERS_MAX: usize = 256;
 
 /// Receives the time at which a connection has ended, or an error if its task was cut.

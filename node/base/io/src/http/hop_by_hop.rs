@@ -1,5 +1,5 @@
-//! The header fields that apply to one connection only (RFC 9110, section 7.6.1), and the kind of connection that a
-//! request needs.
+//! The headers that apply to one connection only (RFC 9110, section 7.6.1), and the kind of connection that a request
+//! needs.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use super::request_target;
 const KEEP_ALIVE: HeaderName = HeaderName::from_static("keep-alive");
 const PROXY_STATUS: HeaderName = HeaderName::from_static("proxy-status");
 
-/// Replaces the hop-by-hop fields of a request of `version` by those for HTTP/1.1. `has_body` is true if there is or
+/// Replaces the hop-by-hop headers of a request of `version` by those for HTTP/1.1. `has_body` is true if there is or
 /// may be a body.
 pub fn to_target(
     headers: &mut HeaderMap,
@@ -25,7 +25,7 @@ pub fn to_target(
 ) {
     let trailers = list_has(headers, &TE, "trailers");
     strip_hop_by_hop(headers);
-    // `Connection` must list both fields (RFC 9110, section 7.6.1).
+    // `Connection` must list both headers (RFC 9110, section 7.6.1).
     let mut connection = Vec::new();
     if let Some(upgrade) = upgrade {
         headers.insert(UPGRADE, upgrade);
@@ -41,7 +41,7 @@ pub fn to_target(
         headers.insert(CONNECTION, value);
     }
     if has_body && !headers.contains_key(CONTENT_LENGTH) {
-        // Without this field, hyper would drop the body of a GET request.
+        // Without this header, hyper would drop the body of a GET request.
         headers.insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
     }
     if version >= Version::HTTP_2 {
@@ -66,7 +66,7 @@ pub fn to_http2(head: &mut http::request::Parts, scheme: &str) -> http::Result<(
     Ok(())
 }
 
-/// Replaces the hop-by-hop fields of a response by those for a user with `version`.
+/// Replaces the hop-by-hop headers of a response by those for a user with `version`.
 pub fn to_user(headers: &mut HeaderMap, status: StatusCode, version: Version) {
     // With status 426, the target offers protocols that the user can request.
     let offer = matches!(
@@ -88,8 +88,8 @@ pub fn to_user(headers: &mut HeaderMap, status: StatusCode, version: Version) {
     }
 }
 
-/// Leaves at most one number in the `Content-Length` of a response, and none if its status forbids the field (RFC 9110,
-/// section 8.6). HTTP/1.1 clients tolerate both mistakes, but HTTP/2 clients reject them.
+/// Leaves at most one number in the `Content-Length` of a response, and none if its status forbids the header (RFC
+/// 9110, section 8.6). HTTP/1.1 clients tolerate both mistakes, but HTTP/2 clients reject them.
 fn repair_length(headers: &mut HeaderMap, status: StatusCode) {
     if status.is_informational() || status == StatusCode::NO_CONTENT {
         headers.remove(CONTENT_LENGTH);
@@ -114,8 +114,8 @@ pub fn remove_overridden_length(headers: &mut HeaderMap) {
     }
 }
 
-/// Whether a body has a transfer coding other than `chunked`, which would be forwarded without its
-/// header field. hyper also decodes no chunks if the list ends with an empty element.
+/// Whether a body has a transfer coding other than `chunked`, which would be forwarded without its header. hyper also
+/// decodes no chunks if the list ends with an empty element.
 pub fn has_unknown_coding(headers: &HeaderMap) -> bool {
     let codings = headers.get_all(TRANSFER_ENCODING).iter();
     let mut codings = codings
@@ -139,8 +139,8 @@ pub(crate) fn keep_alive_timeout(headers: &HeaderMap) -> Option<Duration> {
     })
 }
 
-/// Returns the protocols that a user wants to switch to. Unless all of them may be forwarded, the field is ignored, and
-/// the request is served with HTTP/1.1.
+/// Returns the protocols that a user wants to switch to. Unless all of them may be forwarded, the header is ignored,
+/// and the request is served with HTTP/1.1.
 pub fn wanted_upgrade(headers: &HeaderMap, version: Version) -> Option<HeaderValue> {
     if version != Version::HTTP_11 || !list_has(headers, &CONNECTION, "upgrade") {
         return None;
@@ -153,7 +153,7 @@ pub fn wanted_upgrade(headers: &HeaderMap, version: Version) -> Option<HeaderVal
 }
 
 /// Whether `protocol` is well-formed (RFC 9110, section 7.8), and carries no further HTTP requests, which would reach
-/// the target without a check of their paths and fields. Targets repair malformed names in different ways.
+/// the target without a check of their paths and headers. Targets repair malformed names in different ways.
 fn may_upgrade_to(protocol: &str) -> bool {
     let is_token = |text: &str| {
         let is_allowed =
@@ -198,7 +198,7 @@ pub fn is_grpc(headers: &HeaderMap, version: Version) -> bool {
         })
 }
 
-/// Removes hop-by-hop fields, including those that `Connection` lists.
+/// Removes hop-by-hop headers, including those that `Connection` lists.
 fn strip_hop_by_hop(headers: &mut HeaderMap) {
     // Most messages have at most `Connection: keep-alive`, and one pass costs less than a search for each name.
     let is_usual = |(name, value): (&HeaderName, &HeaderValue)| match name.as_str() {
@@ -219,7 +219,7 @@ fn strip_hop_by_hop(headers: &mut HeaderMap) {
         .collect();
     let proxy: Vec<HeaderName> = headers
         .keys()
-        // `Proxy-Status` is the only end-to-end field with this prefix (RFC 9209).
+        // `Proxy-Status` is the only end-to-end header with this prefix (RFC 9209).
         .filter(|name| name.as_str().starts_with("proxy-") && **name != PROXY_STATUS)
         .cloned()
         .collect();
@@ -264,13 +264,13 @@ fuzz_target!(
         "authorization:NTLM a\ncookie:a=b\ncookie:c=d\ncontent-type:application/grpc"
     ],
     |text: &str| {
-        let fields = text.lines().filter_map(|line| {
+        let parsed = text.lines().filter_map(|line| {
             let (name, value) = line.split_once(':')?;
             name.parse::<HeaderName>()
                 .ok()
                 .zip(value.parse::<HeaderValue>().ok())
         });
-        let mut headers: HeaderMap = fields.collect();
+        let mut headers: HeaderMap = parsed.collect();
         std::hint::black_box((
             has_unknown_coding(&headers),
             keep_alive_timeout(&headers),

@@ -50,7 +50,7 @@ pub fn text_for_visitors(trace: TraceId) -> String {
     )
 }
 
-/// Removes the fields with which the response of a target could pass for a refusal of the mesh.
+/// Removes the headers with which the response of a target could pass for a refusal of the mesh.
 pub fn remove_own_fields(headers: &mut HeaderMap) {
     headers.remove(X_MESH_ERROR);
     headers.remove(X_MESH_TRACE);

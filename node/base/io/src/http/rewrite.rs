@@ -1,5 +1,5 @@
 //! Gives a target its own host in `Host`, `Origin` and `Referer`, and finds that host in the URLs of its responses.
-//! Sites and shares both use it. Only a field that changes costs an allocation.
+//! Sites and shares both use it. Only a header that changes costs an allocation.
 
 use http::header::{Entry, HOST, HeaderMap, HeaderName, HeaderValue, ORIGIN, REFERER, REFRESH};
 use mesh_proto::target::split_port;
@@ -158,9 +158,9 @@ fn split_refresh(value: &str) -> Option<(&str, &str, &str)> {
     Some((value.strip_suffix(rest)?, url, after))
 }
 
-/// Replaces the values of a field for which `map` returns a new one.
+/// Replaces the values of a header for which `map` returns a new one.
 pub fn field(headers: &mut HeaderMap, name: HeaderName, map: &dyn Fn(&str) -> Option<String>) {
-    // `entry` would make room for a missing field.
+    // `entry` would make room for a missing header.
     if headers.contains_key(&name)
         && let Entry::Occupied(mut entry) = headers.entry(name)
     {

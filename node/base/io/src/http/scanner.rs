@@ -18,7 +18,7 @@ pub(super) enum MessagePart {
     /// Before or in a request line or a status line.
     #[default]
     StartLine,
-    Fields,
+    Headers,
     /// The remaining bytes of a body, at least one.
     Body(u64),
     ChunkSize,
@@ -77,10 +77,10 @@ impl MessageScanner {
                 if is_empty_line(&self.buffer) {
                     self.buffer = Vec::new();
                 } else {
-                    self.part = MessagePart::Fields;
+                    self.part = MessagePart::Headers;
                 }
             }
-            MessagePart::Fields => {
+            MessagePart::Headers => {
                 if self.read_line(bytes)
                     && (self.buffer.ends_with(b"\n\r\n") || self.buffer.ends_with(b"\n\n"))
                 {
@@ -130,10 +130,10 @@ pub struct RequestHead<'a> {
 
 impl<'a> RequestHead<'a> {
     pub(super) fn parse(head: &'a str) -> Option<Self> {
-        let mut fields = [MaybeUninit::uninit(); HEADERS_MAX];
+        let mut headers = [MaybeUninit::uninit(); HEADERS_MAX];
         let mut request = httparse::Request::new(&mut []);
         request
-            .parse_with_uninit_headers(head.as_bytes(), &mut fields)
+            .parse_with_uninit_headers(head.as_bytes(), &mut headers)
             .ok()
             .filter(Status::is_complete)?;
         let method = request.method?;
@@ -171,8 +171,8 @@ pub(super) struct ResponseHead {
 
 impl ResponseHead {
     pub(super) fn parse(head: &str) -> Option<Self> {
-        let mut fields = [EMPTY_HEADER; HEADERS_MAX];
-        let mut response = httparse::Response::new(&mut fields);
+        let mut headers = [EMPTY_HEADER; HEADERS_MAX];
+        let mut response = httparse::Response::new(&mut headers);
         response
             .parse(head.as_bytes())
             .ok()
@@ -198,20 +198,20 @@ impl ResponseHead {
     }
 }
 
-/// Whether the `fields` of a request give any length but zero.
-pub(super) fn announces_body(fields: &[Header<'_>]) -> bool {
-    body(fields, MessagePart::StartLine) != Some(MessagePart::StartLine)
+/// Whether the `headers` of a request give any length but zero.
+pub(super) fn announces_body(headers: &[Header<'_>]) -> bool {
+    body(headers, MessagePart::StartLine) != Some(MessagePart::StartLine)
 }
 
-/// Returns the first part of the body that `fields` announce, or `otherwise`. `None` if they give no valid length.
-fn body(fields: &[Header<'_>], otherwise: MessagePart) -> Option<MessagePart> {
-    if let Some(codings) = values(fields, "transfer-encoding").last() {
+/// Returns the first part of the body that `headers` announce, or `otherwise`. `None` if they give no valid length.
+fn body(headers: &[Header<'_>], otherwise: MessagePart) -> Option<MessagePart> {
+    if let Some(codings) = values(headers, "transfer-encoding").last() {
         let last = codings.rsplit(|byte| *byte == b',').next()?.trim_ascii();
         return last
             .eq_ignore_ascii_case(b"chunked")
             .then_some(MessagePart::ChunkSize);
     }
-    let mut lengths = values(fields, "content-length").map(parse_length);
+    let mut lengths = values(headers, "content-length").map(parse_length);
     let Some(length) = lengths.next() else {
         return Some(otherwise);
     };
@@ -221,11 +221,11 @@ fn body(fields: &[Header<'_>], otherwise: MessagePart) -> Option<MessagePart> {
     }
 }
 
-fn values<'a>(fields: &'a [Header<'_>], name: &'a str) -> impl Iterator<Item = &'a [u8]> {
-    let named = fields
+fn values<'a>(headers: &'a [Header<'_>], name: &'a str) -> impl Iterator<Item = &'a [u8]> {
+    let named = headers
         .iter()
-        .filter(move |field| field.name.eq_ignore_ascii_case(name));
-    named.map(|field| field.value)
+        .filter(move |header| header.name.eq_ignore_ascii_case(name));
+    named.map(|header| header.value)
 }
 
 fn parse_length(value: &[u8]) -> Option<u64> {
@@ -301,7 +301,7 @@ mod tests {
     #[test]
     fn only_an_unambiguous_length_is_followed() {
         const CHUNKS: &str = "0\r\n\r\n";
-        for (fields, is_followed) in [
+        for (headers, is_followed) in [
             ("Content-Length: 5\r\nContent-Length: 5", true),
             ("Content-Length: 5\r\nContent-Length: 0", false),
             ("Content-Length: 0\r\nContent-Length: 5", false),
@@ -315,7 +315,7 @@ mod tests {
             ("Transfer-Encoding: unchunked", false),
         ] {
             let text =
-                format!("PUT /a HTTP/1.1\r\n{fields}\r\n\r\n{CHUNKS}GET /b HTTP/1.1\r\n\r\n");
+                format!("PUT /a HTTP/1.1\r\n{headers}\r\n\r\n{CHUNKS}GET /b HTTP/1.1\r\n\r\n");
             let expected: &[&str] = if is_followed { &["/a", "/b"] } else { &["/a"] };
             check(text.as_bytes(), expected, is_followed);
         }

@@ -31,7 +31,7 @@ const BUFFER_BYTES_MAX: usize = 64 << 10;
 /// The maximum size of a request's head, in bytes.
 pub const HEAD_BYTES_MAX: usize = 64 << 10;
 
-/// The maximum number of header fields in a request.
+/// The maximum number of headers in a request.
 pub(super) const HEADERS_MAX: usize = 128;
 
 /// The interval at which an HTTP/2 connection is checked for progress.

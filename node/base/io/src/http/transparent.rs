@@ -1,5 +1,5 @@
-//! A relay for one connection that keeps the HTTP version and the header fields of its messages. A [`Handler`] sees
-//! each request, and selects its destination. Other protocols pass unchanged.
+//! A relay for one connection that keeps the HTTP version and the headers of its messages. A [`Handler`] sees each
+//! request, and selects its destination. Other protocols pass unchanged.
 
 mod body;
 mod detect;

@@ -55,11 +55,11 @@ fn host_of(authority: &str) -> Option<String> {
 
 /// Returns the cookies of a request, each as `name=value`.
 pub fn cookies(headers: &HeaderMap) -> impl Iterator<Item = &[u8]> {
-    let fields = headers.get_all(COOKIE).into_iter();
-    fields.flat_map(|field| {
-        let (field, mut start) = (field.as_bytes(), 0);
-        let ends = memchr::memchr_iter(b';', field).chain([field.len()]);
-        ends.map(move |end| field[std::mem::replace(&mut start, end + 1)..end].trim_ascii())
+    let values = headers.get_all(COOKIE).into_iter();
+    values.flat_map(|value| {
+        let (value, mut start) = (value.as_bytes(), 0);
+        let ends = memchr::memchr_iter(b';', value).chain([value.len()]);
+        ends.map(move |end| value[std::mem::replace(&mut start, end + 1)..end].trim_ascii())
     })
 }
 
@@ -99,7 +99,7 @@ pub fn browser_password(headers: &HeaderMap) -> Option<Vec<u8>> {
     basic_credentials(headers.get(AUTHORIZATION)?).map(|(_, password)| password)
 }
 
-/// Returns the user name and the password in the value of an authorization field.
+/// Returns the user name and the password in the value of an authorization header.
 pub fn basic_credentials(value: &HeaderValue) -> Option<(Vec<u8>, Vec<u8>)> {
     let (scheme, credentials) = value.as_bytes().split_at_checked("basic ".len())?;
     if !scheme.eq_ignore_ascii_case(b"basic ") {

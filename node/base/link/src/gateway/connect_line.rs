@@ -2,7 +2,7 @@
 //!
 //! - It adds the brackets that proxychains, corkscrew, proxytunnel and older versions of Python omit in
 //!   `CONNECT 2001:db8::7:22`. hyper rejects such a line. It has only one meaning, because `CONNECT` requires a port.
-//! - It removes fields that announce a body. `CONNECT` has none (RFC 9110, section 9.3.6), but hyper would consume the
+//! - It removes headers that announce a body. `CONNECT` has none (RFC 9110, section 9.3.6), but hyper would consume the
 //!   first bytes of the tunnel as one.
 
 use std::net::Ipv6Addr;
@@ -26,7 +26,7 @@ pub(super) async fn read(
     bytes.push(first);
     while bytes.len() < HEAD_BYTES_MAX && (bytes.starts_with(METHOD) || METHOD.starts_with(&bytes))
     {
-        if let Some(end) = end_of_fields(&bytes[searched..]) {
+        if let Some(end) = end_of_headers(&bytes[searched..]) {
             bytes = without_framing(&bytes, searched + end);
             break;
         }
@@ -43,7 +43,7 @@ pub(super) async fn read(
 }
 
 /// Returns the position of the empty line that ends a head.
-fn end_of_fields(bytes: &[u8]) -> Option<usize> {
+fn end_of_headers(bytes: &[u8]) -> Option<usize> {
     (1..bytes.len()).find(|at| {
         matches!(
             bytes[at - 1..],
@@ -52,7 +52,7 @@ fn end_of_fields(bytes: &[u8]) -> Option<usize> {
     })
 }
 
-/// Removes the fields before `end` that announce a body.
+/// Removes the headers before `end` that announce a body.
 fn without_framing(bytes: &[u8], end: usize) -> Vec<u8> {
     let (head, rest) = bytes.split_at(end);
     let kept = head.split_inclusive(|byte| *byte == b'\n').filter(|line| {
@@ -81,7 +81,7 @@ fuzz_target!(
         if let Some(length) = bare_address_length(data) {
             assert_eq!(data[METHOD.len() + length], b':');
         }
-        if let Some(end) = end_of_fields(data) {
+        if let Some(end) = end_of_headers(data) {
             assert!(without_framing(data, end).ends_with(&data[end..]));
         }
     }

@@ -165,7 +165,7 @@ impl<G: Gateway> ProxyClient<G> {
             || is_overloaded
             || self.gateway.is_about_to_leave();
         if is_last && self.tunnel.lock().is_none() {
-            // hyper would replace the field with `keep-alive` in an HTTP/1.1 response to an HTTP/1.0 client.
+            // hyper would replace the header with `keep-alive` in an HTTP/1.1 response to an HTTP/1.0 client.
             *response.version_mut() = version;
             let close = HeaderValue::from_static("close");
             response.headers_mut().append(CONNECTION, close);
@@ -275,7 +275,7 @@ fn authority(uri: &Uri) -> &str {
     authority.rsplit('@').next().unwrap_or_default()
 }
 
-/// Converts a request to the origin form. This removes `Proxy-Authorization` with the other hop-by-hop fields.
+/// Converts a request to the origin form. This removes `Proxy-Authorization` with the other hop-by-hop headers.
 fn to_target(request: &mut Request<RelayBody>, upgrade: Option<HeaderValue>) -> http::Result<()> {
     let (version, has_body) = (request.version(), !request.body().is_end_stream());
     hop_by_hop::to_target(request.headers_mut(), version, upgrade, has_body);

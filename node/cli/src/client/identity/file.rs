@@ -121,7 +121,7 @@ impl IdentityFile {
     pub(super) fn load(
         &self,
         argument: &str,
-        verb: &str,
+        command: &str,
     ) -> Result<(Credentials, Vec<String>), CliError> {
         let usage = |problem: String| CliError::Usage(format!("{argument} {problem}"));
         if let Some(login) = Login::at(&self.path).filter(|login| !login.exists()) {
@@ -136,7 +136,7 @@ impl IdentityFile {
                 Login::at(&self.path).filter(|_| read_text(&self.path, PEM_BYTES_MAX).is_ok());
             login.map_or_else(|| invalid(&error), |login| login.damaged())
         })?;
-        require_user(&self.path, &credentials, verb, self.is_join).map_err(usage)?;
+        require_user(&self.path, &credentials, command, self.is_join).map_err(usage)?;
         let now = WallClock::system().unix_time();
         if let Some(ended) = LoginEnd::of(&credentials).and_then(|end| end.passed(now)) {
             return Err(CliError::Usage(ended + &self.selection()));
@@ -235,7 +235,7 @@ fn check_join(
 fn require_user(
     path: &Path,
     credentials: &Credentials,
-    verb: &str,
+    required_by: &str,
     is_join: bool,
 ) -> Result<(), String> {
     let identity = credentials.identity();
@@ -244,7 +244,7 @@ fn require_user(
     }
     let command = if is_join { "bundle" } else { "issue" };
     Err(format!(
-        "{}: this certificate is {identity}, and `{verb}` requires a user's: issue one with `{PROGRAM} certs {command} user NAME`",
+        "{}: this certificate is {identity}, and `{required_by}` requires a user's: issue one with `{PROGRAM} certs {command} user NAME`",
         path.display()
     ))
 }

@@ -131,7 +131,7 @@ impl Site {
         ))
     }
 
-    /// A server that never receives the field `Upgrade` answers as if it were absent.
+    /// A server that never receives the `Upgrade` header answers as if it were absent.
     pub(super) fn declined_upgrade(&self, response: &Response<Bytes>) -> RequestError {
         match response.status().as_u16() {
             status @ (200..=299 | 400 | 426 | 501) if proxy_reason(response).is_none() => {

@@ -199,7 +199,7 @@ async fn run_command(
     outcome.and(wait(&mut child, signals).await)
 }
 
-/// Runs the hidden verb `launch`. Returns only if the program cannot be started.
+/// Runs the hidden subcommand `launch`. Returns only if the program cannot be started.
 pub(super) fn launch(launch: &Launch) -> Result<i32> {
     launch.prepare()?;
     let error = launch.exec();

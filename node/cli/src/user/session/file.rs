@@ -17,7 +17,7 @@ use mesh_session::undo_journal::state_directory;
 use toml::de::DeValue;
 
 use super::SessionOptions;
-use super::start::StartVerbArgs;
+use super::start::StartCommandArgs;
 use crate::client::identity;
 use crate::terminal::error::CliError;
 use crate::terminal::program::PROGRAM;
@@ -30,7 +30,7 @@ const FILE_BYTES_MAX: u64 = 64 << 10;
 #[derive(Parser)]
 struct FileArgs {
     #[command(flatten)]
-    args: StartVerbArgs,
+    args: StartCommandArgs,
     #[command(flatten)]
     options: SessionOptions,
 }
@@ -47,7 +47,7 @@ pub(super) struct SessionFile {
 impl SessionFile {
     /// Adds the file of the working directory to the arguments, which take precedence. Call [`Self::check_trust`]
     /// before the session starts.
-    pub(super) fn apply(args: &mut StartVerbArgs, options: &mut SessionOptions) -> Result<Self> {
+    pub(super) fn apply(args: &mut StartCommandArgs, options: &mut SessionOptions) -> Result<Self> {
         let (mut file, parsed) = Self::read().map_err(CliError::Usage)?;
         let sets_identity = options.identity.is_none() && parsed.options.identity.is_some();
         args.workload = parsed.args.workload;
@@ -152,7 +152,7 @@ impl SessionFile {
 }
 
 /// Returns the options in use that the author of a repository must not choose for the user.
-fn rights(args: &StartVerbArgs, sets_identity: bool) -> Vec<&'static str> {
+fn rights(args: &StartCommandArgs, sets_identity: bool) -> Vec<&'static str> {
     let specs = args.start.intercepts.specs(None);
     [
         (sets_identity, "identity (selects the mesh and the user)"),

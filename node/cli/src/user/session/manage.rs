@@ -1,4 +1,4 @@
-//! `mesh session list`, `close` and `doctor`: the verbs that need no proxy.
+//! `mesh session list`, `close` and `doctor`: the subcommands that need no proxy.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -45,7 +45,7 @@ pub(super) async fn running() -> Result<Vec<(PathBuf, SessionState)>> {
     Ok(join_all(states).await.into_iter().flatten().collect())
 }
 
-/// Explains why a verb has found no session, if it runs under `sudo`.
+/// Explains why a command has found no session, if it runs under `sudo`.
 pub(super) fn warn_of_sudo() {
     if sudo_user().is_some() {
         warn(

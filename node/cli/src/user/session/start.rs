@@ -29,7 +29,7 @@ use crate::user::kube::login::check_access;
 const OPEN_FILES: u64 = 16_384;
 
 #[derive(Debug, Clone, Args)]
-pub(super) struct StartVerbArgs {
+pub(super) struct StartCommandArgs {
     /// The workload, as a1/web. A star in AGENT matches any text, and selects the first such agent.
     /// Intercepts cover all of them. By default, ./mesh-session.toml supplies the workload and further options.
     #[arg(value_name = "AGENT/WORKLOAD")]
@@ -95,7 +95,7 @@ pub(super) struct SessionStart<'a> {
     pub(super) owner_pid: Option<u32>,
 }
 
-pub(super) async fn run(mut args: StartVerbArgs, mut options: SessionOptions) -> Result<()> {
+pub(super) async fn run(mut args: StartCommandArgs, mut options: SessionOptions) -> Result<()> {
     let file = args
         .workload
         .is_none()
@@ -240,7 +240,7 @@ pub(super) async fn with_session<T>(
         };
         if let Err(error) = signals.interrupt(start).await {
             holds.begin_end();
-            // The next verb repeats a cleanup that fails.
+            // The next command repeats a cleanup that fails.
             let _ = own.session.end().await;
             return Err(error);
         }

@@ -96,7 +96,7 @@ impl Terminal<'_> {
                 CliError::Failed(message).into()
             }),
             SessionExit::Killed => {
-                // The next verb repeats a cleanup that fails.
+                // The next command repeats a cleanup that fails.
                 let _ = manage::wait_until_ended(self.directory.as_slice()).await;
                 Err(anyhow!(
                     "the process of the session was killed or has crashed"

@@ -41,9 +41,9 @@ labels! {
     pub enum Malformed {
         /// The path or the query.
         Url = "url",
-        /// Another field of the head, the size of the head, or the framing of the body.
+        /// Any other header, the size of the head, or the framing of the body.
         Other = "other",
-        /// A field that h2 cannot represent, such as a URL that is not UTF-8. h2 takes it for an error of the header
+        /// A header that h2 cannot represent, such as a URL that is not UTF-8. h2 takes it for an error of the header
         /// compression, and closes the connection with all its requests.
         Undecodable = "undecodable",
     }

@@ -146,7 +146,7 @@ async fn discard(inbox: Arc<Mutex<Inbox>>) {
     let _ = timeout(LINGER, to_end).await;
 }
 
-/// h2 has checked that all such fields agree, and enforces the length.
+/// h2 has checked that all such headers agree, and enforces the length.
 fn content_length(headers: &HeaderMap) -> Option<u64> {
     headers.get(CONTENT_LENGTH)?.to_str().ok()?.parse().ok()
 }

@@ -10,8 +10,8 @@ use http::header::{CONNECTION, CONTENT_LENGTH, TE, TRANSFER_ENCODING, UPGRADE};
 use http::{HeaderMap, HeaderName};
 use http_body::{Body, Frame};
 
-/// The fields that HTTP/2 forbids (RFC 9113, section 8.2.2).
-static CONNECTION_FIELDS: [HeaderName; 5] = [
+/// The headers that HTTP/2 forbids (RFC 9113, section 8.2.2).
+static CONNECTION_HEADERS: [HeaderName; 5] = [
     CONNECTION,
     TRANSFER_ENCODING,
     UPGRADE,
@@ -19,9 +19,9 @@ static CONNECTION_FIELDS: [HeaderName; 5] = [
     HeaderName::from_static("proxy-connection"),
 ];
 
-/// Removes the fields for which h2 would reject a message, and adds the length of `body` if it is known.
+/// Removes the headers for which h2 would reject a message, and adds the length of `body` if it is known.
 pub(super) fn prepare_head(headers: &mut HeaderMap, body: &impl Body) {
-    for name in &CONNECTION_FIELDS {
+    for name in &CONNECTION_HEADERS {
         headers.remove(name);
     }
     if headers.get_all(TE).iter().any(|value| value != "trailers") {

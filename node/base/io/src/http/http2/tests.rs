@@ -442,7 +442,7 @@ async fn a_stream_continues_after_its_window_has_shrunk() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn responses_get_a_date_and_a_length_and_lose_forbidden_fields() {
+async fn responses_get_a_date_and_a_length_and_lose_forbidden_headers() {
     let (client, accepted) = duplex(1024);
     let executor = TrackedExecutor::new(CancellationToken::new());
     let service = service_fn(|_| async {

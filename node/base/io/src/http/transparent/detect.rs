@@ -90,8 +90,8 @@ fn classify(read: &[u8]) -> Option<ClientProtocol> {
         return None;
     }
     let replaced = RequestReader::default().read(read);
-    let mut fields = [httparse::EMPTY_HEADER; HEADERS_MAX];
-    let mut request = httparse::Request::new(&mut fields);
+    let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
+    let mut request = httparse::Request::new(&mut headers);
     match request.parse(replaced.as_deref().unwrap_or(read)) {
         Ok(httparse::Status::Complete(_))
             if request.method == Some("CONNECT") && announces_body(request.headers) =>
