@@ -23,7 +23,7 @@ use mesh_proto::refusal::Reason;
 use mesh_proto::routes::{Limits, PeerRoutes};
 use mesh_proto::target::{DialTarget, HostName, IpProtocol, Target, TargetRange, UnixPath};
 use mesh_proto::time::Time;
-use mesh_proto::tunnel::{DialAddress, Tunnel};
+use mesh_proto::tunnel::{ProxyAddress, Tunnel};
 use mesh_proto::wire::acme::{AcmeReport, PeerOpening};
 use mesh_proto::wire::{
     AgentFrame, Answer, FRAME_HEADER_BYTES, Frame, FrameHeader, GOSSIP_BYTES_MAX, Gossip, Open,
@@ -310,7 +310,7 @@ pub(crate) fn text(data: &[u8]) {
         assert!(text.starts_with(&actor.to_string()), "{text:?}");
         assert_eq!(Actor::from_list(&actor.to_list()), Ok(actor));
     }
-    if let Ok(address) = text.parse::<DialAddress>() {
+    if let Ok(address) = text.parse::<ProxyAddress>() {
         assert_eq!(address.to_string().parse().ok(), Some(address), "{text:?}");
     }
     for name in [FLAG_HEADER, "baggage", "tracestate"] {

@@ -402,7 +402,7 @@ impl Pool {
                 _ => self.tracker.claimed_desired() + reported_down,
             },
             held: self.connections.len() + self.silent.len(),
-            dialling: self.attempts.len(),
+            connecting: self.attempts.len(),
             cooling: self
                 .members
                 .iter()

@@ -243,7 +243,7 @@ fn address_target(address: SocketAddr) -> Result<Target, String> {
 /// Splits `host:port` without checking or normalizing the host, which is `text` if that has no port. An IPv6 address
 /// keeps its brackets and its zone.
 ///
-/// This is for addresses that must stay as they were written. [`Target`] and [`DialAddress`](crate::tunnel::DialAddress)
+/// This is for addresses that must stay as they were written. [`Target`] and [`ProxyAddress`](crate::tunnel::ProxyAddress)
 /// parse all others.
 #[doc(hidden)]
 #[must_use]

@@ -24,7 +24,7 @@ mod address;
 mod invalid;
 
 pub use address::{
-    DEFAULT_PORT, DialAddress, DialUrl, InvalidAddress, mask_password, split_addresses,
+    DEFAULT_PORT, InvalidAddress, ProxyAddress, ProxyUrl, mask_password, split_addresses,
 };
 pub use invalid::{Fault, Field, InvalidTunnel};
 
@@ -73,7 +73,7 @@ pub struct Draft {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Tunnel {
     cluster: Cluster,
-    addresses: Vec<DialAddress>,
+    addresses: Vec<ProxyAddress>,
     connections: u32,
     labels: BTreeMap<String, String>,
     created_ms: u64,
@@ -130,7 +130,7 @@ impl Tunnel {
 
     /// The addresses to connect to, in the order of the draft. There is at least one, and no duplicate.
     #[must_use]
-    pub fn addresses(&self) -> &[DialAddress] {
+    pub fn addresses(&self) -> &[ProxyAddress] {
         &self.addresses
     }
 
@@ -295,7 +295,7 @@ fn read(bytes: &[u8]) -> Result<Draft, String> {
     })
 }
 
-fn check_addresses(texts: &[String], invalid: &mut InvalidTunnel) -> Vec<DialAddress> {
+fn check_addresses(texts: &[String], invalid: &mut InvalidTunnel) -> Vec<ProxyAddress> {
     if texts.is_empty() {
         invalid.push(
             Field::Addresses,
@@ -314,7 +314,7 @@ fn check_addresses(texts: &[String], invalid: &mut InvalidTunnel) -> Vec<DialAdd
     let mut addresses = Vec::new();
     let mut first_at = BTreeMap::new();
     for (index, text) in texts.iter().enumerate() {
-        match text.parse::<DialAddress>() {
+        match text.parse::<ProxyAddress>() {
             // A duplicate is a mistake, and probably another address is missing.
             Ok(address) => match first_at.get(&address) {
                 Some(first) => invalid.push(

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
 use mesh_proto::Target;
-use mesh_proto::tunnel::{DialAddress, Draft, Tunnel};
+use mesh_proto::tunnel::{Draft, ProxyAddress, Tunnel};
 use proptest::collection::{btree_map, vec};
 use proptest::option;
 use proptest::prelude::*;
@@ -127,10 +127,10 @@ proptest! {
         "\\PC{0,30}",
         "[0-9a-fx.:\\[\\]%]{0,24}",
     ]) {
-        if let Ok(address) = text.parse::<DialAddress>() {
+        if let Ok(address) = text.parse::<ProxyAddress>() {
             let target = Target::default_port(&text, 7443).unwrap();
             prop_assert_eq!(address.to_string(), target.to_string());
-            prop_assert_eq!(address.to_string().parse::<DialAddress>().unwrap(), address);
+            prop_assert_eq!(address.to_string().parse::<ProxyAddress>().unwrap(), address);
         } else if let Ok(target @ (Target::Host { .. } | Target::Address(_))) =
             Target::default_port(&text, 7443)
         {

@@ -81,7 +81,7 @@ pub struct Counts {
     /// All connections, including those to old generations and draining proxies.
     pub held: usize,
     /// Connection attempts in progress.
-    pub dialling: usize,
+    pub connecting: usize,
     /// Proxies that are not connected, and are not tried yet because of the wait after a failure.
     pub cooling: usize,
 }

@@ -186,7 +186,7 @@ fn one_attempt_is_made_until_the_list_of_members_arrives() {
     assert_eq!(whom(&mut pool, at(5)), [Some(1), Some(2), Some(3)]);
     let counts = Counts {
         desired: 4,
-        dialling: 3,
+        connecting: 3,
         ..counts
     };
     assert_eq!(pool.counts(at(5)), counts);

@@ -23,20 +23,20 @@ const FORMS: &str = "write host:port, v4:port or [v6]:port, as in lb.example.com
 /// The URL `http[s]://host[:port][/prefix]` is an address that is reached only over WebSocket. Its default port is that
 /// of its scheme, and `Display` omits that port.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct DialAddress {
+pub struct ProxyAddress {
     host: Host,
     port: u16,
-    url: Option<DialUrl>,
+    url: Option<ProxyUrl>,
 }
 
 /// The parts of a URL besides its host and port.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct DialUrl {
+pub struct ProxyUrl {
     is_tls: bool,
     prefix: String,
 }
 
-impl DialUrl {
+impl ProxyUrl {
     /// Whether the scheme is `https`.
     #[must_use]
     pub fn is_tls(&self) -> bool {
@@ -70,7 +70,7 @@ pub struct InvalidAddress {
     pub rule: String,
 }
 
-impl DialAddress {
+impl ProxyAddress {
     /// The IP address and port; `None` for a host name.
     #[must_use]
     pub fn ip(&self) -> Option<SocketAddr> {
@@ -97,7 +97,7 @@ impl DialAddress {
 
     /// The scheme and path, if the address is a URL.
     #[must_use]
-    pub fn url(&self) -> Option<&DialUrl> {
+    pub fn url(&self) -> Option<&ProxyUrl> {
         self.url.as_ref()
     }
 
@@ -108,7 +108,7 @@ impl DialAddress {
     }
 }
 
-impl FromStr for DialAddress {
+impl FromStr for ProxyAddress {
     type Err = InvalidAddress;
 
     fn from_str(text: &str) -> Result<Self, InvalidAddress> {
@@ -123,7 +123,7 @@ impl FromStr for DialAddress {
     }
 }
 
-impl fmt::Display for DialAddress {
+impl fmt::Display for ProxyAddress {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Some(url) = &self.url else {
             return formatter.write_str(&self.authority());
@@ -147,7 +147,7 @@ impl fmt::Display for Host {
     }
 }
 
-serde_as_text!(DialAddress, "an address to dial");
+serde_as_text!(ProxyAddress, "an address to dial");
 
 /// Splits a list such as `10.0.0.4:2023,10.0.0.5:2033`, with or without spaces around the commas. Empty
 /// entries are kept, so that errors can name their positions.
@@ -167,7 +167,7 @@ pub fn mask_password(url: &str) -> String {
     masked.unwrap_or_else(|| url.to_owned())
 }
 
-fn parse_url(scheme: &str, rest: &str) -> Result<DialAddress, String> {
+fn parse_url(scheme: &str, rest: &str) -> Result<ProxyAddress, String> {
     const FORM: &str = "write https://host[:port][/prefix]";
     let is_tls = scheme.eq_ignore_ascii_case("https");
     if !is_tls && !scheme.eq_ignore_ascii_case("http") {
@@ -197,10 +197,10 @@ fn parse_url(scheme: &str, rest: &str) -> Result<DialAddress, String> {
             "the path is over the limit of {PREFIX_BYTES_MAX} bytes; choose a shorter one"
         ));
     }
-    parse(authority, Some(DialUrl { is_tls, prefix }))
+    parse(authority, Some(ProxyUrl { is_tls, prefix }))
 }
 
-fn parse(text: &str, url: Option<DialUrl>) -> Result<DialAddress, String> {
+fn parse(text: &str, url: Option<ProxyUrl>) -> Result<ProxyAddress, String> {
     if text.is_empty() {
         return Err(format!("it is empty; {FORMS}"));
     }
@@ -210,7 +210,7 @@ fn parse(text: &str, url: Option<DialUrl>) -> Result<DialAddress, String> {
         ));
     }
     let (host, port) = split_host_port(text)?;
-    let default_port = url.as_ref().map_or(DEFAULT_PORT, DialUrl::default_port);
+    let default_port = url.as_ref().map_or(DEFAULT_PORT, ProxyUrl::default_port);
     let port = port.map_or(Ok(default_port), parse_port);
     // Report the errors of both the host and the port.
     let host = match host {
@@ -224,7 +224,7 @@ fn parse(text: &str, url: Option<DialUrl>) -> Result<DialAddress, String> {
         },
     };
     match (host, port) {
-        (Ok(host), Ok(port)) => Ok(DialAddress { host, port, url }),
+        (Ok(host), Ok(port)) => Ok(ProxyAddress { host, port, url }),
         (Err(host), Err(port)) => Err(format!("{host}; {port}")),
         (Err(rule), Ok(_)) | (Ok(_), Err(rule)) => Err(rule),
     }

@@ -11,7 +11,7 @@ fn draft(addresses: &[&str]) -> Draft {
 }
 
 fn canonical(text: &str) -> String {
-    text.parse::<DialAddress>()
+    text.parse::<ProxyAddress>()
         .unwrap_or_else(|error| panic!("{error}"))
         .to_string()
 }
@@ -88,10 +88,10 @@ fn invalid_addresses_are_rejected() {
         ("http://0.0.0.0", "all addresses of a host"),
         ("https:", "a port is a number"),
     ] {
-        let shown = written.parse::<DialAddress>().unwrap_err().to_string();
+        let shown = written.parse::<ProxyAddress>().unwrap_err().to_string();
         assert!(shown.contains(expected), "{written}: {shown}");
     }
-    let both = "a_b..c:0".parse::<DialAddress>().unwrap_err().rule;
+    let both = "a_b..c:0".parse::<ProxyAddress>().unwrap_err().rule;
     assert!(
         both.contains("empty label") && both.contains("a port is"),
         "{both}"

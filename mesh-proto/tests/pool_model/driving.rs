@@ -220,10 +220,10 @@ impl World {
             agent.connecting.len(),
             "seed {seed}: leases leak"
         );
-        assert_eq!(counts.dialling, agent.connecting.len(), "seed {seed}");
+        assert_eq!(counts.connecting, agent.connecting.len(), "seed {seed}");
         assert_eq!(counts.held, agent.connections.len(), "seed {seed}");
         assert!(
-            counts.dialling <= self.setup.limits.parallel_attempts_max,
+            counts.connecting <= self.setup.limits.parallel_attempts_max,
             "seed {seed}"
         );
         let serving = agent.serving();

@@ -104,7 +104,7 @@ fn faults(seed: u64, rebalancing: bool) {
             "seed {seed}: {counts:?}"
         );
         assert_eq!(
-            (counts.dialling, counts.cooling),
+            (counts.connecting, counts.cooling),
             (0, 0),
             "seed {seed}: {counts:?}"
         );

@@ -142,7 +142,7 @@ impl Driver {
         let tracker = self.pool.tracker();
         let counts = self.pool.counts(self.now);
         prop_assert_eq!(tracker.inflight(), self.connecting.len());
-        prop_assert_eq!(counts.dialling, self.connecting.len());
+        prop_assert_eq!(counts.connecting, self.connecting.len());
         prop_assert_eq!(counts.held, self.connected.len());
         for (lease, (proxy, _, released)) in &self.connected {
             let claimed = tracker.claimed_by(*lease).map(|name| name.to_string());

@@ -9,7 +9,7 @@ use data_encoding::BASE64;
 use http::{HeaderValue, Uri};
 use hyper_util::client::proxy::matcher::Matcher;
 use mesh_os::host::{PROXY_EXCEPTIONS, PROXY_SETTING};
-use mesh_proto::tunnel::{DialAddress, mask_password};
+use mesh_proto::tunnel::{ProxyAddress, mask_password};
 use percent_encoding::percent_decode_str;
 
 use super::checker::Checker;
@@ -176,7 +176,7 @@ impl FromStr for HttpProxy {
         let (login, host) = rest.rsplit_once('@').unwrap_or(("", rest));
         let (user, password) = login.split_once(':').unwrap_or((login, ""));
         let user = (!login.is_empty()).then_some(user);
-        let address = format!("http://{host}").parse::<DialAddress>().ok();
+        let address = format!("http://{host}").parse::<ProxyAddress>().ok();
         let address = address
             .filter(|address| address.url().is_some_and(|url| url.prefix().is_empty()))
             .ok_or(InvalidHttpProxy::Address)?;

@@ -12,7 +12,7 @@ use mesh_proto::IpProtocol;
 use mesh_proto::allow::{AllowList, AllowRule};
 use mesh_proto::name::InvalidName;
 use mesh_proto::target::Target;
-use mesh_proto::tunnel::{DialAddress, mask_password};
+use mesh_proto::tunnel::{ProxyAddress, mask_password};
 use serde_json::Value;
 
 use super::checker::Checker;
@@ -277,15 +277,15 @@ pub(super) fn is_loopback(address: SocketAddr) -> bool {
 }
 
 /// An address to dial: `host:port`, or a URL.
-pub(super) fn dial_address() -> Setting<String> {
-    string("dial address", parse_dial_address).shown(String::clone)
+pub(super) fn proxy_address() -> Setting<String> {
+    string("dial address", parse_proxy_address).shown(String::clone)
 }
 
 /// An address that gossip sends to other nodes, `host:port`.
 pub(super) fn advertised_address() -> Setting<String> {
     string("host:port", |check, key, text| {
         if !text.contains("://") {
-            return parse_dial_address(check, key, text);
+            return parse_proxy_address(check, key, text);
         }
         let what = format!("{} is a URL", quoted(&mask_password(text)));
         check.reject(key, what, "write host:port")
@@ -295,13 +295,13 @@ pub(super) fn advertised_address() -> Setting<String> {
 
 /// Whether the text is a valid URL of a proxy.
 pub(super) fn is_url(text: &str) -> bool {
-    text.parse::<DialAddress>()
+    text.parse::<ProxyAddress>()
         .is_ok_and(|address| address.url().is_some())
 }
 
 /// At most `max` addresses to dial.
-pub(super) fn dial_addresses(max: usize) -> Setting<Vec<String>> {
-    address_list(dial_address(), max)
+pub(super) fn proxy_addresses(max: usize) -> Setting<Vec<String>> {
+    address_list(proxy_address(), max)
 }
 
 /// At most `max` addresses of one kind.
@@ -311,13 +311,13 @@ pub(super) fn address_list(address: Setting<String>, max: usize) -> Setting<Vec<
 }
 
 /// An address that no client can dial is only a warning, because the node may have others.
-pub(super) fn parse_dial_address(
+pub(super) fn parse_proxy_address(
     check: &mut Checker<'_>,
     key: &FullKey,
     text: &str,
 ) -> Option<String> {
     if text.contains("://") {
-        return match text.parse::<DialAddress>() {
+        return match text.parse::<ProxyAddress>() {
             Ok(url) => Some(url.to_string()),
             Err(error) => {
                 let what = format!("{} cannot be dialled", quoted(&mask_password(text)));
@@ -327,7 +327,7 @@ pub(super) fn parse_dial_address(
     }
     let why = match Target::parse_with_diagnosis(text) {
         Ok(Target::Address(_) | Target::Host { .. }) => {
-            if let Some(why) = undialable(text) {
+            if let Some(why) = why_unconnectable(text) {
                 check.warn(key, format!("{} cannot be dialled: {why}", quoted(text)));
             }
             return Some(text.to_owned());
@@ -343,9 +343,9 @@ pub(super) fn parse_dial_address(
 }
 
 /// Returns the reason why no client can dial an IP address, if there is one.
-pub(super) fn undialable(text: &str) -> Option<String> {
+pub(super) fn why_unconnectable(text: &str) -> Option<String> {
     text.parse::<SocketAddr>().ok()?;
-    text.parse::<DialAddress>().err().map(|error| error.rule)
+    text.parse::<ProxyAddress>().err().map(|error| error.rule)
 }
 
 /// The networks of peers that may report the address of a client.

@@ -7,7 +7,7 @@ use std::path::Path;
 use clap::Args;
 use mesh_config::input::read_bounded;
 use mesh_proto::name::{Cluster, NodeName};
-use mesh_proto::tunnel::DialAddress;
+use mesh_proto::tunnel::ProxyAddress;
 
 use super::ssh_options::{SshOptionArgs, SshOptions};
 use crate::client::identity::Login;
@@ -215,8 +215,8 @@ fn host_patterns(agents: &[String], cluster: &Cluster, proxies: &[String]) -> Ve
     patterns.push(format!("!*.*.{cluster}"));
     // A proxy's host must stay reachable while the mesh is down.
     for proxy in proxies {
-        let address = proxy.parse::<DialAddress>().ok();
-        let Some(host) = address.as_ref().and_then(DialAddress::host) else {
+        let address = proxy.parse::<ProxyAddress>().ok();
+        let Some(host) = address.as_ref().and_then(ProxyAddress::host) else {
             continue;
         };
         let label = host.as_str().strip_suffix(&format!(".{cluster}"));

@@ -88,7 +88,7 @@ impl AgentReporter {
                     desired: counts.desired,
                     connected: counts.connected,
                     held: counts.held,
-                    dialling: counts.dialling,
+                    dialling: counts.connecting,
                     websocket_connections: connections
                         .iter()
                         .filter(|proxy| proxy.quic.transport() == PacketTransport::WebSocket)

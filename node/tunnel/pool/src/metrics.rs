@@ -114,7 +114,7 @@ impl AgentMetrics {
         self.desired_proxies.set(gauge_value(counts.desired));
         self.connected_proxies.set(gauge_value(counts.connected));
         self.connections.set(gauge_value(counts.held));
-        self.inflight_leases.set(gauge_value(counts.dialling));
+        self.inflight_leases.set(gauge_value(counts.connecting));
         self.cooling_proxies.set(gauge_value(counts.cooling));
         self.backoff_seconds.set(backoff.as_secs_f64());
     }

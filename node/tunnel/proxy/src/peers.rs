@@ -2,14 +2,13 @@
 //!
 //! A user may reach one proxy while the agent is connected to another. Each pair of proxies therefore keeps one QUIC
 //! connection. It carries gossip about which proxies are alive, the routes that show which proxy holds which agent, and
-//! forwarded dials. `start/tasks.rs` spawns [`Peers::run`], which dials, and `listen/accept.rs` passes the connections
-//! that peers have dialled to [`Peers::serve`].
+//! forwarded dials. `start/tasks.rs` spawns [`Peers::run`], which connects to peers, and `listen/accept.rs` passes the
+//! connections that peers have opened to [`Peers::serve`].
 //!
 //! # Terms
 //!
 //! | term | meaning |
 //! |---|---|
-//! | to *dial* a peer | to open a connection to it; a *forwarded dial* is instead a request for a stream to a target |
 //! | *member* | a proxy that gossip knows, whether or not it is connected to this one |
 //! | *link* | a connection to a peer after both hellos: [`PeerLink`](crate::directory::peer_links::PeerLink) |
 //! | *best* link | the one of several links to a peer that gets new streams |
@@ -23,9 +22,9 @@
 //!
 //! | file | contents |
 //! |---|---|
-//! | `maintain.rs` | dials the configured peers and the members of the mesh |
-//! | `source_dial.rs` | dials the source of a follower, and the followers of a source |
-//! | `dial.rs` | connects to an address, exchanges hellos, and replaces the connection |
+//! | `maintain.rs` | connects to the configured peers and the members of the mesh |
+//! | `source_connect.rs` | connects to the source of a follower, and to the followers of a source |
+//! | `connect.rs` | connects to an address, exchanges hellos, and replaces the connection |
 //! | `hello.rs` | the hellos at the start of a connection |
 //! | `connection.rs` | the control stream, gossip and streams of an open connection |
 //! | `updates.rs` | sends the changes of this proxy to a peer, and applies those of the peer |
@@ -43,21 +42,21 @@
 //!
 //! # One connection per pair
 //!
-//! The proxy with the lower name dials, and the other one only if no connection arrives within a second. If there are
-//! two links, both proxies choose the best one without further messages. They prefer, in this order: the later start of
-//! the peer, a link that is not silent, UDP over WebSocket, the link that the lower name has dialled, and the newer
-//! link. The superfluous link gets no new streams, and is closed when it is idle.
+//! The proxy with the lower name connects, and the other one only if no connection arrives within a second. If there
+//! are two links, both proxies choose the best one without further messages. They prefer, in this order: the later
+//! start of the peer, a link that is not silent, UDP over WebSocket, the link that the lower name has opened, and the
+//! newer link. The superfluous link gets no new streams, and is closed when it is idle.
 //!
-//! The dialer of a connection replaces it by opening a second one: to return from WebSocket to UDP, when either proxy
-//! has a new certificate, and when the connection is silent.
+//! The proxy that has opened a connection replaces it by opening a second one: to return from WebSocket to UDP, when
+//! either proxy has a new certificate, and when the connection is silent.
 //!
 //! Gossip is sent in datagrams, which can be lost. A proxy therefore also sends changes of its own profile on the control
 //! stream, and the end of a connection starts a suspicion at once.
 
 pub(crate) mod comparison;
+mod connect;
 mod connection;
 pub(crate) mod denials;
-mod dial;
 mod epoch;
 mod hello;
 pub(crate) mod history;
@@ -68,7 +67,7 @@ pub(crate) mod reads;
 mod reporters;
 mod routes;
 pub(crate) mod snapshots;
-mod source_dial;
+mod source_connect;
 mod streams;
 mod updates;
 
@@ -101,7 +100,7 @@ const LOG_TARGET: &str = "node::proxy::peers";
 /// All tasks of this module share one instance, and most files add methods to it. It only holds handles to parts of the
 /// proxy; the open connections are registered in `links`.
 ///
-/// A connection begins with the hellos: [`Self::greet`] on the side that has dialled, and [`Self::answer`] on the
+/// A connection begins with the hellos: [`Self::greet`] on the side that has opened it, and [`Self::answer`] on the
 /// other. Both sides then run [`Self::serve_link`] until the connection ends, and [`Self::close`] sends the reason.
 #[derive(Debug)]
 pub(super) struct Peers {
@@ -121,14 +120,14 @@ pub(super) struct Peers {
 }
 
 impl Peers {
-    /// Serves a connection that a peer has dialled, from the hellos until its end.
+    /// Serves a connection that a peer has opened, from the hellos until its end.
     pub(super) async fn serve(self: &Arc<Self>, connection: Connection) {
         let timeout = self.settings.handshake_timeout();
         let hellos = tokio::time::timeout(timeout, self.answer(&connection))
             .await
             .unwrap_or(Err(PeerError::Timeout(timeout)));
         let error = match hellos {
-            // `None` means that the peer has dialled, so this proxy never replaces the connection.
+            // `None` means that the peer has opened the connection, so this proxy never replaces it.
             Ok(hellos) => self.serve_link(hellos, None).await,
             // The other side only tests its path to this proxy. It has its answer, and closes the connection itself.
             Err(PeerError::CheckOnly) => return check::keep_open(&connection).await,

@@ -12,7 +12,7 @@ use mesh_proto::target::{
     InvalidTarget, IpProtocol, Target, TargetRange, UnequalPorts, UnixPath, split_range,
 };
 use mesh_proto::text::truncated;
-use mesh_proto::tunnel::{DialAddress, mask_password};
+use mesh_proto::tunnel::{ProxyAddress, mask_password};
 
 pub use self::forward::ForwardSpec;
 use super::dial::Request;
@@ -291,13 +291,13 @@ pub fn proxy_address(text: &str) -> Result<String, InvalidSpec> {
         ));
     }
     if text.contains("://") {
-        return match text.parse::<DialAddress>() {
+        return match text.parse::<ProxyAddress>() {
             Ok(url) => Ok(url.to_string()),
             Err(error) => Err(InvalidSpec::new(&mask_password(text), error.rule)),
         };
     }
     match Target::default_port(text, PROXY_PORT) {
-        Ok(Target::Address(address)) => match address.to_string().parse::<DialAddress>() {
+        Ok(Target::Address(address)) => match address.to_string().parse::<ProxyAddress>() {
             Ok(_) => Ok(address.to_string()),
             Err(error) => Err(invalid(error.rule)),
         },

@@ -27,8 +27,8 @@ use crate::role::Role;
 use crate::setting::Setting;
 use crate::spec::AgentSpec;
 use crate::values::{
-    allow_list, boolean, dial_addresses, directory, duration, host_field, integer, listen_address,
-    name, parsed_by, seconds, string, strings, undialable, word,
+    allow_list, boolean, directory, duration, host_field, integer, listen_address, name, parsed_by,
+    proxy_addresses, seconds, string, strings, why_unconnectable, word,
 };
 
 const NO_TARGETS_WARNING: &str = "nothing is allowed: this agent connects, and refuses every dial; \
@@ -44,9 +44,9 @@ settings! {
         /// A proxy or load balancer to dial first, or several; it announces the other proxies.
         ///
         /// A name is resolved at every attempt, and its addresses are tried in order.
-        proxies: Vec<String> => dial_addresses(64)
+        proxies: Vec<String> => proxy_addresses(64)
             .not_empty()
-            .and_then(require_dialable)
+            .and_then(require_connectable)
             .example(r#"["lb.example.com:7443"]"#)
             .hint("a load balancer or the proxies themselves")
             .live(),
@@ -272,17 +272,17 @@ fn may_permit(allow: &AllowList, DialTarget { protocol, target }: &DialTarget) -
 }
 
 /// Rejects a list in which no address can be dialled.
-fn require_dialable(
+fn require_connectable(
     check: &mut Checker<'_>,
     key: &FullKey,
     proxies: Vec<String>,
 ) -> Option<Vec<String>> {
-    if proxies.iter().any(|text| undialable(text).is_none()) {
+    if proxies.iter().any(|text| why_unconnectable(text).is_none()) {
         return Some(proxies);
     }
     let first = proxies.first()?;
     let what = format!("{} cannot be dialled", quoted(first));
-    check.reject(&key.index(0), what, undialable(first)?)
+    check.reject(&key.index(0), what, why_unconnectable(first)?)
 }
 
 fn service_address() -> Setting<Target> {

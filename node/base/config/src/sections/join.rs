@@ -16,7 +16,7 @@ use crate::join::{JoinFile, JoinFileError};
 use crate::origins::Origin;
 use crate::role::Role;
 use crate::setup_layout::renew_command;
-use crate::values::parse_dial_address;
+use crate::values::parse_proxy_address;
 
 const KEY: &FullKey = &key!(join);
 
@@ -140,7 +140,7 @@ fn read(
     match checked {
         Ok(credentials) => {
             for address in &file.proxies {
-                parse_dial_address(check, KEY, address)?;
+                parse_proxy_address(check, KEY, address)?;
             }
             Some((credentials, file))
         }

@@ -30,8 +30,8 @@ use crate::spec::ProxySpec;
 use crate::store_url::StoreUrl;
 use crate::units::format_duration;
 use crate::values::{
-    allow_list, boolean, dial_addresses, directory, duration, integer, millis, name, path, seconds,
-    word,
+    allow_list, boolean, directory, duration, integer, millis, name, path, proxy_addresses,
+    seconds, word,
 };
 
 /// The default of `proxy.group` in files; a program must choose a group.
@@ -58,7 +58,7 @@ settings! {
         /// A name may resolve to several proxies, and an address may be a load balancer. To find the proxies behind it,
         /// this proxy contacts it again after a second and then every 30 s, each time from another port. If your
         /// balancer hashes only the source address, list several peers.
-        peers: Vec<String> = Vec::new() => dial_addresses(256).live(),
+        peers: Vec<String> = Vec::new() => proxy_addresses(256).live(),
         /// The longest time that `/readyz` waits for the agents and deny lists of all live peers.
         ///
         /// Agents and users wait for the deny lists too. It applies to a proxy that has or has had peers.
@@ -254,7 +254,7 @@ impl ProxySection {
 
     /// Checks the rules between keys.
     pub(super) fn check_rules(&self, check: &mut Checker<'_>) {
-        if self.has_peers() && !has_dialable_address(check) {
+        if self.has_peers() && !has_connectable_address(check) {
             check.warn(
                 &key!(quic.advertise),
                 "is not set, and quic.listen is not an address to dial: \
@@ -285,7 +285,7 @@ impl ProxySection {
 }
 
 /// Whether the proxy listens on a specific address, or advertises one.
-fn has_dialable_address(check: &Checker<'_>) -> bool {
+fn has_connectable_address(check: &Checker<'_>) -> bool {
     let listen = check.written(&key!(quic.listen));
     let listen = listen.and_then(|listen| listen.as_str()?.parse::<SocketAddr>().ok());
     listen.is_some_and(|listen| !listen.ip().is_unspecified())

@@ -20,7 +20,7 @@ use crate::full_key::{Table, key};
 use crate::key::Shape;
 use crate::setting::Setting;
 use crate::values::{
-    boolean, dial_addresses, duration, name, parsed, path, seconds, string, table,
+    boolean, duration, name, parsed, path, proxy_addresses, seconds, string, table,
 };
 
 const HOUR: u64 = 3600;
@@ -69,7 +69,7 @@ section! {
             .example(r#"["example.org"]"#)
             .live(),
         /// The proxies that a login uses.
-        proxies: Vec<String> = Vec::new() => dial_addresses(16).example(r#"["proxy.example.com:7443"]"#).live(),
+        proxies: Vec<String> = Vec::new() => proxy_addresses(16).example(r#"["proxy.example.com:7443"]"#).live(),
         /// The scopes that a login requests, besides `openid`.
         scopes: Vec<String> = vec!["email".into(), "profile".into()] => scope()
             .list()

@@ -12,7 +12,7 @@ use crate::declare::{Section as _, section, settings};
 use crate::errors::Report;
 use crate::full_key::FullKey;
 use crate::origins::Origins;
-use crate::values::{dial_address, duration, integer, seconds};
+use crate::values::{duration, integer, proxy_address, seconds};
 
 settings! {
     #[derive(Debug, Clone, PartialEq)]
@@ -28,7 +28,7 @@ settings! {
         /// The time limit.
         timeout as limit: Duration = seconds(5) => duration(seconds(1)..=seconds(90)).live(),
         /// The peers.
-        peers: Vec<String> = Vec::new() => dial_address().list().at_most(1, "remove some"),
+        peers: Vec<String> = Vec::new() => proxy_address().list().at_most(1, "remove some"),
     }
 }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 use mesh_config::AgentSpec;
 use mesh_io::changes::Changes;
 use mesh_io::disk;
-use mesh_proto::tunnel::DialAddress;
+use mesh_proto::tunnel::ProxyAddress;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
@@ -183,7 +183,7 @@ fn read(path: &Path, cluster: &str) -> io::Result<Vec<String>> {
         Err(error) => return Err(error),
     };
     file.addresses
-        .retain(|address| file.cluster == cluster && address.parse::<DialAddress>().is_ok());
+        .retain(|address| file.cluster == cluster && address.parse::<ProxyAddress>().is_ok());
     file.addresses.truncate(ADDRESSES_MAX);
     Ok(file.addresses)
 }

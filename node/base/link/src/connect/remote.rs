@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 
 use mesh_io::net::race::Address;
 use mesh_proto::target::split_port;
-use mesh_proto::tunnel::{DialAddress, DialUrl};
+use mesh_proto::tunnel::{ProxyAddress, ProxyUrl};
 
 /// Where an address comes from, or what it is used for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -31,7 +31,7 @@ pub struct Remote {
     pub address: Option<SocketAddr>,
     /// `host:port`.
     pub authority: String,
-    pub(super) url: Option<DialUrl>,
+    pub(super) url: Option<ProxyUrl>,
     pub(super) usage: AddressUse,
 }
 
@@ -70,7 +70,7 @@ impl Remote {
         match &self.url {
             None => self.authority == address,
             Some(url) => address
-                .parse::<DialAddress>()
+                .parse::<ProxyAddress>()
                 .is_ok_and(|it| it.authority() == self.authority && it.url() == Some(url)),
         }
     }
@@ -85,7 +85,7 @@ impl Remote {
     }
 
     pub(super) fn is_tls(&self) -> bool {
-        self.url.as_ref().is_none_or(DialUrl::is_tls)
+        self.url.as_ref().is_none_or(ProxyUrl::is_tls)
     }
 
     /// Returns the value of `Host`. Some load balancers do not match a name with its default port.

@@ -16,7 +16,7 @@ use mesh_proto::name::NodeName;
 use mesh_proto::pool::JitterSource;
 use mesh_proto::time::Time;
 use mesh_proto::transport_selection::{AttemptPlan, PacketTransport, TransportSelector, UdpState};
-use mesh_proto::tunnel::DialAddress;
+use mesh_proto::tunnel::ProxyAddress;
 use mesh_quic::random::Random;
 use parking_lot::{Mutex, MutexGuard};
 use rand::RngExt as _;
@@ -107,7 +107,7 @@ impl Transports {
             usage,
         };
         if text.contains('/') {
-            let parsed: DialAddress = text
+            let parsed: ProxyAddress = text
                 .parse()
                 .map_err(|error| failed(io::Error::other(error)))?;
             if !remote.is_configured() {

@@ -19,7 +19,7 @@ use mesh_io::net::{Network, Socket, connector, resolve_address};
 use mesh_proto::backoff::Backoff;
 use mesh_proto::name::NodeName;
 use mesh_proto::pool::JitterSource as _;
-use mesh_proto::tunnel::DialUrl;
+use mesh_proto::tunnel::ProxyUrl;
 use mesh_proto::wire::websocket::{HEAD_BYTES_MAX, PATH, PROXY_HEADER, SUBPROTOCOL, TOKEN_HEADER};
 use mesh_quic::websocket::{Role, WebSocket, derive_accept_key};
 use parking_lot::Mutex;
@@ -114,7 +114,7 @@ pub(super) async fn open(
         socket = Box::new(tokio_rustls::TlsStream::from(tls));
     }
     let key = data_encoding::BASE64.encode(&transports.random.bytes::<16>());
-    let prefix = remote.url.as_ref().map_or("", DialUrl::prefix);
+    let prefix = remote.url.as_ref().map_or("", ProxyUrl::prefix);
     let mut request = Request::get(format!("{prefix}{PATH}"))
         .header(header::HOST, remote.host_header())
         .header(header::CONNECTION, "Upgrade")

@@ -11,7 +11,7 @@ use mesh_config::{ConfigFiles, DEFAULT_SIGNER, DenyList, Lifetimes, RoleSpec};
 use mesh_io::message::shell_word;
 use mesh_proto::name::{Cluster, NodeName};
 use mesh_proto::target::IpProtocol;
-use mesh_proto::tunnel::DialAddress;
+use mesh_proto::tunnel::ProxyAddress;
 
 use super::host::{Host, Ownership};
 use super::issuer::Issuer;
@@ -245,7 +245,7 @@ fn deny_list(host: &Host, proxy: &NodeName) -> Option<Arc<DenyList>> {
 }
 
 fn default_cluster(address: &str) -> Option<Cluster> {
-    let address: DialAddress = address.parse().ok()?;
+    let address: ProxyAddress = address.parse().ok()?;
     let host = address.host()?.as_str();
     let (_, parent) = host.split_once('.')?;
     let domain = if parent.contains('.') { parent } else { host };

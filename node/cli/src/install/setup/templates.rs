@@ -8,7 +8,7 @@ use mesh_os::Feature;
 use mesh_os::socket_dir::PATH_BYTES_MAX;
 use mesh_proto::name::NodeName;
 use mesh_proto::target::{IpProtocol, without_brackets};
-use mesh_proto::tunnel::DialAddress;
+use mesh_proto::tunnel::ProxyAddress;
 
 use super::allow::with_additions;
 use super::host::{Host, Ownership, SHARED_DIR};
@@ -50,7 +50,7 @@ pub(super) fn public_address(text: &str, ipv6: bool) -> Result<(String, SocketAd
     };
     let addresses = identity::proxies(&[text.to_owned()]).map_err(|_| invalid())?;
     let address = addresses.concat();
-    let parsed: DialAddress = address.parse().map_err(|_| invalid())?;
+    let parsed: ProxyAddress = address.parse().map_err(|_| invalid())?;
     if parsed.url().is_some() {
         return Err(invalid());
     }

@@ -8,7 +8,7 @@ use futures_util::stream;
 use mesh_config::{IngressConfig, IngressProtocol, ListenRange, NodeSpec, ProxyConfig};
 use mesh_proto::remedy::Remedy;
 use mesh_proto::target::split_port;
-use mesh_proto::tunnel::DialAddress;
+use mesh_proto::tunnel::ProxyAddress;
 use tokio::time::{Instant, timeout_at};
 
 use super::names::{ANY_LABEL, DEADLINE, resolve};
@@ -98,7 +98,7 @@ pub(crate) async fn check_ipv6<C>(
 
 /// Returns the host of an advertised address. A URL leads to a load balancer instead.
 fn direct_host(address: &str) -> Option<String> {
-    let is_url = address.parse::<DialAddress>().ok()?.url().is_some();
+    let is_url = address.parse::<ProxyAddress>().ok()?.url().is_some();
     let (host, _) = split_port(address);
     (!is_url).then(|| host.to_owned())
 }

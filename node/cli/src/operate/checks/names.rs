@@ -10,7 +10,7 @@ use mesh_config::store_url::StoreUrl;
 use mesh_config::{HttpProxy, NodeConfig, TransportMode, TransportSettings};
 use mesh_io::net::resolve_address;
 use mesh_proto::target::{Target, split_port};
-use mesh_proto::tunnel::DialAddress;
+use mesh_proto::tunnel::ProxyAddress;
 
 use super::{CONCURRENCY, Finding, Health, NETWORK};
 
@@ -104,7 +104,7 @@ fn failed(address: &str, key: &str, why: &str) -> Finding {
 fn names(node: &NodeConfig) -> BTreeMap<String, &'static str> {
     let mut names = BTreeMap::new();
     let mut add = |address: &str, key| {
-        let address = match address.parse::<DialAddress>() {
+        let address = match address.parse::<ProxyAddress>() {
             Ok(url) if url.url().is_some() => url.authority(),
             Ok(_) | Err(_) => address.to_owned(),
         };

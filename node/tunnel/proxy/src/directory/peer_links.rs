@@ -3,16 +3,14 @@
 //! The task that serves a link (`peers/connection.rs`) adds it to [`PeerLinks`], and the peer's reports are stored in
 //! its [`PeerLink`]. The router and the gossip driver look up the link to a peer here.
 //!
-//! Two proxies need only one link, but can have several: both may dial at once, or one may restart. The open link that
-//! ranks highest is used, and the others are *superfluous*. The criteria are, in this order:
+//! Two proxies need only one link, but can have several: both may connect at once, or one may restart. The open link
+//! that ranks highest is used, and the others are *superfluous*. The criteria are, in this order:
 //!
 //! 1. the later start of the peer, that is, the higher [epoch](mesh_proto::membership);
 //! 2. a link that is not [silent](mesh_proto::silence);
 //! 3. UDP rather than a WebSocket;
-//! 4. the link that the proxy with the lower name has dialled;
+//! 4. the link that the proxy with the lower name has opened;
 //! 5. the newer link.
-//!
-//! In this file, to *dial* means to open a connection to a peer.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -94,8 +92,8 @@ pub struct PeerLink {
     pub(crate) failing_services: Mutex<FailingServices>,
     pub(crate) round_trips: RoundTrips,
     pub(crate) clones: CloneList,
-    /// The certificates of the handshake, if this proxy has dialled the connection.
-    pub(crate) dialled: Option<HandshakeCertificates>,
+    /// The certificates of the handshake, if this proxy has opened the connection.
+    pub(crate) outgoing_certificates: Option<HandshakeCertificates>,
     pub(crate) denials: PeerDenials,
     /// The digests of the peer's grants and of its sites, in this order.
     config_digests: Mutex<[Digest; 2]>,
@@ -104,7 +102,7 @@ pub struct PeerLink {
     /// The peer's report of its last snapshot of the shared config: see `peers/snapshots.rs`. `None` while a report
     /// that the hello has announced has not arrived.
     snapshot_report: Mutex<Option<Arc<SnapshotReport>>>,
-    /// Whether the proxy with the lower name has dialled the connection. Both sides compute the same value, so they
+    /// Whether the proxy with the lower name has opened the connection. Both sides compute the same value, so they
     /// choose the same of two otherwise equal connections without further messages.
     by_lower_name: bool,
     /// Increases with each new link. Of links that are equal otherwise, the newest is kept.
@@ -112,10 +110,10 @@ pub struct PeerLink {
 }
 
 impl PeerLink {
-    /// Compares the certificate that the peer reports with that of the handshake, if this proxy has dialled. A
-    /// difference causes a new handshake.
+    /// Compares the certificate that the peer reports with that of the handshake, if this proxy has opened the
+    /// connection. A difference causes a new handshake.
     pub(crate) fn check_reported(&self, certificate: Option<Fingerprint>) {
-        if let Some(certificates) = &self.dialled {
+        if let Some(certificates) = &self.outgoing_certificates {
             certificates.check_reported(certificate);
         }
     }
@@ -203,20 +201,20 @@ impl PeerLinks {
         self.by_name.lock()
     }
 
-    /// Adds a connection until the guard is dropped. `dialled` is set if this proxy has dialled it.
+    /// Adds a connection until the guard is dropped. `outgoing_certificates` is set if this proxy has opened it.
     pub(crate) fn join<'a>(
         &'a self,
         name: NodeName,
         epoch: u64,
         connection: Connection,
-        dialled: Option<HandshakeCertificates>,
+        outgoing_certificates: Option<HandshakeCertificates>,
         lists: AnnouncedLists,
         config_digests: [Digest; 2],
     ) -> LinkGuard<'a> {
         let link = Arc::new(PeerLink {
-            // True if this proxy has dialled and has the lower name, or if the peer has dialled and has the lower name.
-            by_lower_name: dialled.is_some() == (self.own < name),
-            dialled,
+            // True if the proxy that has opened the connection, this one or the peer, has the lower name.
+            by_lower_name: outgoing_certificates.is_some() == (self.own < name),
+            outgoing_certificates,
             denials: PeerDenials {
                 status: Live::new(lists.denial_status),
                 lines: Live::new(DenyList::default()),
@@ -281,7 +279,7 @@ impl PeerLinks {
         debug_assert!(failures.len() <= FAILURES_MAX);
     }
 
-    /// Removes the failure of a peer or address that has been reached, or is no longer dialled.
+    /// Removes the failure of a peer or address that has been reached, or is no longer tried.
     pub(crate) fn clear_failure(&self, peer_or_address: &str) {
         let mut failures = self.failures.lock();
         failures.remove(peer_or_address);

@@ -1,7 +1,7 @@
 //! Serves a connection between two proxies, from the end of the hellos until it closes.
 //!
-//! Both sides run [`Peers::serve_link`], whichever has dialled. It registers the connection as a *link*, and divides
-//! the work:
+//! Both sides run [`Peers::serve_link`], whichever has opened the connection. It registers the connection as a *link*,
+//! and divides the work:
 //!
 //! | work | where |
 //! |---|---|
@@ -64,12 +64,12 @@ impl Peers {
     /// Registers the connection as a link, and serves it until it ends. Returns why it ended. The caller must then call
     /// [`Self::close`], because the early returns leave the connection open.
     ///
-    /// `dialled` is `Some` if this proxy has opened the connection. It holds the certificates of the handshake, because
-    /// the dialer must replace the connection after a renewal.
+    /// `outgoing_certificates` is `Some` if this proxy has opened the connection. It holds the certificates of the
+    /// handshake, because this proxy must then replace the connection after a renewal.
     pub(super) async fn serve_link(
         self: &Arc<Self>,
         hellos: PeerHandshake,
-        dialled: Option<HandshakeCertificates>,
+        outgoing_certificates: Option<HandshakeCertificates>,
     ) -> PeerError {
         let PeerHandshake {
             ref connection,
@@ -109,11 +109,12 @@ impl Peers {
             name.clone(),
             epoch,
             connection.clone(),
-            dialled,
+            outgoing_certificates,
             reported.lists,
             reported.config,
         );
-        // If the peer has renewed its certificate since the handshake, this marks a dialled connection for replacement.
+        // If the peer has renewed its certificate since the handshake, this marks an outgoing connection for
+        // replacement.
         guard.link.check_reported(Some(reported.certificate));
         tracing::info!(target: LOG_TARGET, peer = %name, epoch, remote = %connection.remote_address(), "connected to a peer");
         // The list of denied identities may have changed since the hello. Later changes find this connection among the
@@ -258,13 +259,13 @@ impl Peers {
                 }
             } else if !self.links.is_superfluous(link) {
                 if superfluous_since.is_some() {
-                    tracing::trace!(target: LOG_TARGET, peer = %link.name, dialled_here = link.dialled.is_some(), "keeping a connection that was superfluous");
+                    tracing::trace!(target: LOG_TARGET, peer = %link.name, dialled_here = link.outgoing_certificates.is_some(), "keeping a connection that was superfluous");
                 }
                 superfluous_since = None;
             } else if self.links.closes(link) {
                 // Of the two proxies, only the one with the lower name closes a superfluous link.
                 if superfluous_since.is_none() {
-                    tracing::trace!(target: LOG_TARGET, peer = %link.name, dialled_here = link.dialled.is_some(), is_silent, "another connection to the peer ranks higher; closing this one when it is idle");
+                    tracing::trace!(target: LOG_TARGET, peer = %link.name, dialled_here = link.outgoing_certificates.is_some(), is_silent, "another connection to the peer ranks higher; closing this one when it is idle");
                 }
                 let since = *superfluous_since.get_or_insert_with(Instant::now);
                 if since.elapsed() >= SUPERFLUOUS_GRACE && connection.streams.is_empty() {

@@ -1,10 +1,11 @@
 //! The start of a connection between two proxies: a control stream, and a hello in each direction.
 //!
-//! After the QUIC handshake, the dialer calls [`Peers::greet`] and the other proxy calls [`Peers::answer`]:
+//! After the QUIC handshake, the *initiator*, which has opened the connection, calls [`Peers::greet`] and the other
+//! proxy calls [`Peers::answer`]:
 //!
-//! 1. The dialer opens the control stream, and sends `Open::Control` and its hello.
+//! 1. The initiator opens the control stream, and sends `Open::Control` and its hello.
 //! 2. The other proxy checks that hello against the certificate, and sends `Opened` and its own hello.
-//! 3. The dialer makes the same checks. Both sides pass the [`PeerHandshake`] to [`Peers::serve_link`].
+//! 3. The initiator makes the same checks. Both sides pass the [`PeerHandshake`] to [`Peers::serve_link`].
 //!
 //! A hello has the sender's [`Profile`], such as its name, its addresses and the epoch that identifies its start. It
 //! also has digests of the sender's certificate and config, and announces the lists that will follow in pieces called
@@ -93,7 +94,7 @@ pub(crate) enum PeerError {
     #[error(transparent)]
     Connect(#[from] ConnectError),
     #[error("cannot be dialled: {0}")]
-    Undialable(String),
+    CannotConnect(String),
     #[error(transparent)]
     Frame(#[from] FrameError),
     #[error(transparent)]
@@ -173,9 +174,9 @@ impl From<HandshakeError> for PeerError {
         match error {
             HandshakeError::Closed(error) => error.into(),
             HandshakeError::Connect(ConnectError::Timeout { timeout }) => Self::Timeout(timeout),
-            HandshakeError::Connect(ConnectError::Protocol(why)) => Self::Undialable(why),
+            HandshakeError::Connect(ConnectError::Protocol(why)) => Self::CannotConnect(why),
             HandshakeError::Connect(error) => error.into(),
-            HandshakeError::WebSocket(error) => Self::Undialable(error.explain()),
+            HandshakeError::WebSocket(error) => Self::CannotConnect(error.explain()),
         }
     }
 }
@@ -208,7 +209,7 @@ pub(super) struct OwnDigests {
 
 /// The digests and the announcements in the hello of a peer.
 pub(super) struct PeerDigests {
-    /// The peer's current certificate. If it differs from that of the handshake, the dialer replaces the connection.
+    /// The peer's current certificate. If it differs from that of the handshake, the initiator replaces the connection.
     pub(super) certificate: Fingerprint,
     /// Which lists and reports will follow on the control stream.
     pub(super) lists: AnnouncedLists,
@@ -251,7 +252,7 @@ impl Peers {
         }
     }
 
-    /// Sends the first hello on a connection that this proxy has dialled, and reads that of the peer. The caller must
+    /// Sends the first hello on a connection that this proxy has opened, and reads that of the peer. The caller must
     /// apply a timeout, and close the connection after an error.
     pub(super) async fn greet(&self, connection: &Connection) -> Result<PeerHandshake, PeerError> {
         let sent_profile = self.membership.own();
@@ -282,8 +283,8 @@ impl Peers {
         })
     }
 
-    /// Answers the hello on a connection that a peer has dialled. The caller has the same duties as for
-    /// [`Self::greet`], except that it keeps the connection open after [`PeerError::CheckOnly`].
+    /// Answers the hello on a connection that a peer has opened. The caller has the same duties as for [`Self::greet`],
+    /// except that it keeps the connection open after [`PeerError::CheckOnly`].
     pub(super) async fn answer(&self, connection: &Connection) -> Result<PeerHandshake, PeerError> {
         let (send, recv) = connection.accept_bi().await?;
         let reader = FrameReader::default();
@@ -298,8 +299,8 @@ impl Peers {
             denials.serve(&mut control, Scope::Signed).await;
             return Err(PeerError::DenialsOnly);
         }
-        // The dialer only tests whether it would be accepted. The answer has a count of the processes with the dialer's
-        // name, which applies only to agents, so it is 0 here.
+        // The initiator only tests whether it would be accepted. The answer has a count of the processes with the
+        // initiator's name, which applies only to agents, so it is 0 here.
         if open.is_check_only() {
             control
                 .send

@@ -6,7 +6,7 @@
 //!
 //! Gossip forgets a stopped proxy after minutes, but that proxy may return with old files, and bring removed access
 //! back. With the former peers, the admin API can name the proxies that are missing from a report, and
-//! [`super::source_dial`] knows their addresses.
+//! [`super::source_connect`] knows their addresses.
 //!
 //! This file keeps the [`ProxyHistory`] current and stores it.
 

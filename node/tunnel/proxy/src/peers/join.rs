@@ -19,7 +19,7 @@ use crate::directory::route_tables::RouteTable;
 const LOG_TARGET: &str = "node::proxy::join";
 
 /// How long the agents of all peers must be known, with no new peer, before this proxy has joined. The first peer
-/// reports only the members that it knows; further members dial this proxy when they learn of it.
+/// reports only the members that it knows; further members connect to this proxy when they learn of it.
 const SETTLE: Duration = Duration::from_secs(1);
 
 /// Decides when the proxy has joined the mesh.

@@ -1,19 +1,19 @@
-//! Decides which peers to dial and when, so that this proxy has a connection to each.
+//! Decides which peers to connect to and when, so that this proxy has a connection to each.
 //!
 //! A proxy that starts knows only its *seeds*, the addresses in `proxy.peers`. A seed may lead to several proxies,
 //! through DNS or a load balancer, or to this proxy itself. After the first connection, gossip supplies the names and
 //! addresses of the other proxies, the *members*. [`Peers::run`] spawns these tasks, which connect through
-//! [`super::dial`]:
+//! [`super::connect`]:
 //!
-//! | task | when it dials |
+//! | task | when it tries to connect |
 //! |---|---|
 //! | one for each seed | at once, and then at growing intervals to find further proxies |
 //! | one for each member | while that member has no connection, with backoff |
 //! | [`Peers::poll_while_superseded`] | while this proxy is superseded, when the other tasks pause |
-//! | [`super::source_dial`] | while a proxy that shares its config is not connected to one that copies it |
+//! | [`super::source_connect`] | while a proxy that shares its config is not connected to one that copies it |
 //!
-//! To *dial* means here to attempt a connection to a proxy. A proxy is *superseded* while another process uses its
-//! name: see [`mesh_proto::membership`]. All tasks end when `lifecycle.cut` is cancelled, at the end of a drain.
+//! A proxy is *superseded* while another process uses its name: see [`mesh_proto::membership`]. All tasks end when
+//! `lifecycle.cut` is cancelled, at the end of a drain.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -34,7 +34,7 @@ use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::Peers;
-use super::dial::{DialEndpoints, DialledPeer, list};
+use super::connect::{ClientEndpoints, OutgoingPeer, list};
 use super::hello::PeerError;
 use crate::context::member_state::is_active;
 
@@ -47,22 +47,22 @@ const BACKOFF_FIRST: Duration = Duration::from_millis(500);
 /// failure.
 const BACKOFF_MAX: Duration = Duration::from_secs(5);
 
-/// How often the addresses of the config are resolved and dialled again while their proxies are connected, because
-/// they may lead to other proxies by now.
+/// How often the addresses of the config are resolved and tried again while their proxies are connected, because they
+/// may lead to other proxies by now.
 const SEED_INTERVAL: Duration = Duration::from_secs(30);
 
-/// The first interval between dials of a seed, and the next one after a new proxy was found. It doubles up to
-/// [`SEED_INTERVAL`].
+/// The first interval between attempts to connect to a seed, and the next one after a new proxy was found. It doubles
+/// up to [`SEED_INTERVAL`].
 const SEED_INTERVAL_FIRST: Duration = Duration::from_secs(1);
 
-/// How long the proxy with the higher name waits for the other one to dial.
-const DIAL_DELAY: Duration = Duration::from_secs(1);
+/// How long the proxy with the higher name waits for the other one to connect.
+const CONNECT_DELAY: Duration = Duration::from_secs(1);
 
 /// How long a superseded proxy waits before it asks a peer whether the *later start*, the other process of its name, is
 /// still running. The wait doubles up to [`SEED_INTERVAL`].
 const POLL_INTERVAL_FIRST: Duration = Duration::from_secs(3);
 
-/// The most addresses that a superseded proxy dials concurrently when it asks for the later start.
+/// The most addresses that a superseded proxy tries concurrently when it asks for the later start.
 const POLL_ADDRESSES_MAX: usize = 4;
 
 /// The most resolved addresses of one seed for which this proxy remembers which proxy has answered there.
@@ -71,7 +71,7 @@ const SEED_ADDRESSES_MAX: usize = 256;
 impl Peers {
     /// Maintains the connections until the proxy ends.
     pub(crate) async fn run(self: Arc<Self>, endpoint: Endpoint) {
-        let endpoints = Arc::new(DialEndpoints {
+        let endpoints = Arc::new(ClientEndpoints {
             endpoint,
             keys: EndpointKeys::random(&mut self.env.random.generator()),
         });
@@ -114,11 +114,11 @@ impl Peers {
         tasks.join_all().await;
     }
 
-    /// Starts a task for each new address of `proxy.peers`, and ends the dials of each removed one. `seeds` has the
-    /// token that ends the dials of each address.
+    /// Starts a task for each new address of `proxy.peers`, and ends the connection attempts to each removed one.
+    /// `seeds` has the token that ends the connection attempts to each address.
     fn update_seeds(
         self: &Arc<Self>,
-        endpoints: &Arc<DialEndpoints>,
+        endpoints: &Arc<ClientEndpoints>,
         seeds: &mut BTreeMap<String, CancellationToken>,
         tasks: &mut Tasks,
     ) {
@@ -140,8 +140,9 @@ impl Peers {
             let address = address.clone();
             tasks.spawn(async move {
                 let mut connections = Tasks::new("connection to a peer");
-                let dials = Box::pin(peers.maintain_seed(&endpoints, &address, &mut connections));
-                removed.run_until_cancelled(dials).await;
+                let attempts =
+                    Box::pin(peers.maintain_seed(&endpoints, &address, &mut connections));
+                removed.run_until_cancelled(attempts).await;
                 peers.links.clear_failure(&address);
                 // The proxies at a removed address remain members, so their open connections are served until they end.
                 connections.join_all().await;
@@ -161,7 +162,7 @@ impl Peers {
 
     /// While this proxy is superseded, connects to one peer after the other. Each reports whether the later start is
     /// still running.
-    async fn poll_while_superseded(self: Arc<Self>, endpoints: Arc<DialEndpoints>) {
+    async fn poll_while_superseded(self: Arc<Self>, endpoints: Arc<ClientEndpoints>) {
         let mut starts = self.membership.starts();
         let mut interval = Backoff::new(POLL_INTERVAL_FIRST, SEED_INTERVAL);
         let mut turn = 0_usize;
@@ -195,11 +196,11 @@ impl Peers {
             };
             addresses.rotate_left(at);
             addresses.truncate(POLL_ADDRESSES_MAX);
-            match self.dial(&endpoints, &addresses, None).await {
+            match self.connect_any(&endpoints, &addresses, None).await {
                 Ok(peer) => {
                     // While this proxy is superseded, serving a connection only reads the peer's report, and closes it.
                     let address = peer.authority.clone();
-                    self.serve_dialled(&endpoints, &address, peer).await;
+                    self.serve_outgoing(&endpoints, &address, peer).await;
                 }
                 Err(error) => {
                     tracing::debug!(target: LOG_TARGET, address = list(&addresses), %error, "a peer cannot be reached");
@@ -209,14 +210,14 @@ impl Peers {
     }
 
     /// Maintains the connection to a member, at its current addresses, while the mesh knows it.
-    async fn maintain_member(self: Arc<Self>, endpoints: Arc<DialEndpoints>, name: NodeName) {
+    async fn maintain_member(self: Arc<Self>, endpoints: Arc<ClientEndpoints>, name: NodeName) {
         let mut attempts = RetryState::new(&self, name.to_string());
         let mut links = self.links.changes();
         let mut members = self.membership.changes();
-        let lets_peer_dial_first = self.settings.name > name;
+        let lets_peer_connect_first = self.settings.name > name;
 
-        // The time of the next dial. Changes in the mesh do not reset it, because frequent ones would postpone the dial
-        // forever.
+        // The time of the next attempt. Changes in the mesh do not reset it, because frequent ones would postpone the
+        // attempt forever.
         let mut due: Option<Instant> = None;
         while self.wait_until_active().await {
             links.mark_unchanged();
@@ -236,41 +237,41 @@ impl Peers {
                 return;
             };
             let addresses = advertised(&known.profile);
-            // A proxy that has left dials this one when it returns.
-            let needs_no_dial =
+            // A proxy that has left connects to this one when it returns.
+            let needs_no_attempt =
                 is_connected || known.state == MemberState::Left || addresses.is_empty();
-            if needs_no_dial {
+            if needs_no_attempt {
                 tracing::trace!(target: LOG_TARGET, peer = %name, is_connected, state = ?known.state, addresses = addresses.len(), "not dialling a member");
                 due = None;
             } else if due.is_none() {
                 // `attempts()` counts the waits since the last success, so 0 means the first attempt.
                 let wait = match attempts.backoff.attempts() {
-                    0 if lets_peer_dial_first => DIAL_DELAY,
+                    0 if lets_peer_connect_first => CONNECT_DELAY,
                     _ => attempts.wait(),
                 };
-                tracing::trace!(target: LOG_TARGET, peer = %name, ?wait, lets_peer_dial_first, backoff_step = attempts.backoff.attempts(), "scheduled the dial of a member");
+                tracing::trace!(target: LOG_TARGET, peer = %name, ?wait, lets_peer_dial_first = lets_peer_connect_first, backoff_step = attempts.backoff.attempts(), "scheduled the dial of a member");
                 due = Some(Instant::now() + wait);
             }
             tokio::select! {
                 biased;
                 () = self.lifecycle.cut.cancelled() => return,
                 () = links.changed() => continue,
-                () = members.changed(), if needs_no_dial => continue,
+                () = members.changed(), if needs_no_attempt => continue,
                 () = sleep_until(due) => {}
             }
             due = None;
             if attempts.backoff.attempts() == 0 {
-                // `DIAL_DELAY` has not advanced the backoff. Advance it, so that only the first attempt waits for the
-                // peer to dial.
+                // `CONNECT_DELAY` has not advanced the backoff. Advance it, so that only the first attempt waits for
+                // the peer to connect.
                 attempts.backoff.next_delay();
             }
 
             tracing::trace!(target: LOG_TARGET, peer = %name, address = list(&addresses), "dialling a member");
-            match self.dial(&endpoints, &addresses, Some(&name)).await {
+            match self.connect_any(&endpoints, &addresses, Some(&name)).await {
                 Ok(peer) => {
                     attempts.succeeded();
                     let address = peer.authority.clone();
-                    let error = self.serve_dialled(&endpoints, &address, peer).await;
+                    let error = self.serve_outgoing(&endpoints, &address, peer).await;
                     attempts.failed(&address, &error);
                 }
                 Err(error) => attempts.failed(&list(&addresses), &error),
@@ -278,12 +279,12 @@ impl Peers {
         }
     }
 
-    /// Dials an address of the config until the proxy there is connected, and again from time to time, because the
-    /// name may resolve to further addresses. Behind the address of a load balancer, each dial from a new port may
-    /// reach another proxy.
+    /// Tries an address of the config until the proxy there is connected, and again from time to time, because the name
+    /// may resolve to further addresses. Behind the address of a load balancer, each attempt from a new port may reach
+    /// another proxy.
     async fn maintain_seed(
         self: &Arc<Self>,
-        endpoints: &Arc<DialEndpoints>,
+        endpoints: &Arc<ClientEndpoints>,
         address: &str,
         tasks: &mut Tasks,
     ) {
@@ -292,12 +293,12 @@ impl Peers {
         // The proxy that last answered at each resolved address.
         let mut proxy_at: BTreeMap<Remote, NodeName> = BTreeMap::new();
         let mut interval = Backoff::new(SEED_INTERVAL_FIRST, SEED_INTERVAL);
-        // The first dial uses the listening port. Each later one uses a new port, for the sake of load balancers.
+        // The first attempt uses the listening port. Each later one uses a new port, for the sake of load balancers.
         let mut is_repeat = false;
         while self.wait_until_active().await {
-            let dial_seed = self.dial_seed(endpoints, address, &mut proxy_at, tasks, is_repeat);
+            let try_seed = self.try_seed(endpoints, address, &mut proxy_at, tasks, is_repeat);
             is_repeat = true;
-            let wait = match dial_seed.await {
+            let wait = match try_seed.await {
                 // The seed works, but one of its proxies is lost. Retry soon, instead of after the long interval.
                 Ok(SeedResult::Incomplete) => {
                     attempts.succeeded();
@@ -318,8 +319,8 @@ impl Peers {
             };
 
             tracing::trace!(target: LOG_TARGET, address, ?wait, backoff_step = attempts.backoff.attempts(), "scheduled the next dial of a configured address");
-            let next_dial = tokio::time::sleep(wait);
-            tokio::pin!(next_dial);
+            let next_attempt = tokio::time::sleep(wait);
+            tokio::pin!(next_attempt);
             let mut links = self.links.changes();
 
             // The proxies behind this seed that have been connected at some time during this wait.
@@ -329,9 +330,9 @@ impl Peers {
                 let is_connected = |name: &&NodeName| self.links.best(name).is_some();
                 once_connected.extend(proxy_at.values().filter(is_connected));
 
-                // After the loss of a peer, dial this seed soon, because no other task may restore the connection:
-                // - The task of a member does not dial a proxy that has left, and expects it to dial when it returns. A
-                //   proxy without `proxy.peers` cannot do that.
+                // After the loss of a peer, try this seed soon, because no other task may restore the connection:
+                // - The task of a member does not try a proxy that has left, and expects it to connect when it returns.
+                //   A proxy without `proxy.peers` cannot do that.
                 // - If no peer is connected at all, the seeds are the only way back into the mesh.
                 let has_lost_a_peer =
                     self.links.all().is_empty() || !once_connected.iter().all(is_connected);
@@ -347,7 +348,7 @@ impl Peers {
                 tokio::select! {
                     biased;
                     () = self.lifecycle.cut.cancelled() => break,
-                    () = &mut next_dial => break,
+                    () = &mut next_attempt => break,
                     () = links.changed() => {}
                     () = tasks.reap() => {}
                 }
@@ -370,11 +371,11 @@ impl Peers {
 
     /// Connects to all proxies behind a configured address that are not connected yet, and serves them in `tasks`.
     ///
-    /// `proxy_at` records which proxy has answered at each resolved address. With `fresh`, each dial uses a new port.
-    /// Returns an error only if no resolved address leads to a connected proxy or to this one.
-    async fn dial_seed(
+    /// `proxy_at` records which proxy has answered at each resolved address. With `fresh`, each attempt uses a new
+    /// port. Returns an error only if no resolved address leads to a connected proxy or to this one.
+    async fn try_seed(
         self: &Arc<Self>,
-        endpoints: &Arc<DialEndpoints>,
+        endpoints: &Arc<ClientEndpoints>,
         address: &str,
         proxy_at: &mut BTreeMap<Remote, NodeName>,
         tasks: &mut Tasks,
@@ -396,29 +397,29 @@ impl Peers {
             result = Ok(SeedResult::Known);
         }
 
-        // An address whose proxy is connected is dialled again, because it may be a load balancer with further proxies
+        // An address whose proxy is connected is tried again, because it may be a load balancer with further proxies
         // behind it. Skip it only if a proxy advertises it as its own.
         resolved.retain(|remote| !(is_connected(remote) && self.is_advertised(address, remote)));
         tracing::trace!(target: LOG_TARGET, address, remotes = resolved.len(), fresh, "chose the resolved addresses that may lead to an unconnected proxy");
 
         let attempt = |remote: Remote| async move {
-            let dialled = self.connect(endpoints, remote.clone(), fresh).await;
-            (remote, dialled)
+            let outcome = self.connect(endpoints, remote.clone(), fresh).await;
+            (remote, outcome)
         };
         let mut is_incomplete = false;
-        let record_outcome = |(remote, dialled): (Remote, Result<DialledPeer, PeerError>)| {
+        let record_outcome = |(remote, outcome): (Remote, Result<OutgoingPeer, PeerError>)| {
             // This address has failed, and the proxy that answered there before has no other connection.
-            is_incomplete |= dialled
+            is_incomplete |= outcome
                 .as_ref()
                 .is_err_and(|error| !error.is_normal_close())
                 && proxy_at
                     .get(&remote)
                     .is_some_and(|name| self.links.best(name).is_none());
-            // A name can keep resolving to new addresses. Later dials fill the map again.
+            // A name can keep resolving to new addresses. Later attempts fill the map again.
             if proxy_at.len() >= SEED_ADDRESSES_MAX {
                 proxy_at.clear();
             }
-            match dialled {
+            match outcome {
                 Ok(peer) => {
                     proxy_at.insert(remote, peer.hellos.peer.name.clone());
                     result = Ok(SeedResult::New);
@@ -426,7 +427,7 @@ impl Peers {
                     let endpoints = endpoints.clone();
                     let address = address.to_owned();
                     tasks.spawn(async move {
-                        peers.serve_dialled(&endpoints, &address, peer).await;
+                        peers.serve_outgoing(&endpoints, &address, peer).await;
                     });
                 }
                 Err(PeerError::Itself) => {
@@ -547,7 +548,8 @@ impl<'a> RetryState<'a> {
     }
 }
 
-/// The addresses at which other proxies dial a proxy: those that it advertises for peers, or else those for all nodes.
+/// The addresses at which other proxies connect to a proxy: those that it advertises for peers, or else those for all
+/// nodes.
 pub(crate) fn peer_addresses(profile: &Profile) -> &[String] {
     if profile.peer_addresses.is_empty() {
         &profile.addresses
@@ -556,8 +558,8 @@ pub(crate) fn peer_addresses(profile: &Profile) -> &[String] {
     }
 }
 
-/// Returns the [`peer_addresses`] in the form that [`Peers::dial`] takes. They are marked as advertised, so that they
-/// are never read as URLs.
+/// Returns the [`peer_addresses`] in the form that [`Peers::connect_any`] takes. They are marked as advertised
+/// addresses, so that they are never read as URLs.
 fn advertised(profile: &Profile) -> Vec<(String, AddressUse)> {
     let addresses = peer_addresses(profile).iter().cloned();
     addresses
@@ -565,7 +567,7 @@ fn advertised(profile: &Profile) -> Vec<(String, AddressUse)> {
         .collect()
 }
 
-/// The result of dialling a configured address.
+/// The result of trying a configured address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum SeedResult {
     /// Some proxies are connected, but one that was connected at another resolved address does not respond.

@@ -331,8 +331,8 @@ impl PeerReader {
             !is_member && peer.name != self.settings.name
         });
 
-        // A proxy that only waits to be dialled has no failing address. If it is alone, only its history shows that it
-        // may be cut off. Its peers do not list it as missing if they saw it stop.
+        // A proxy that only waits for others to connect has no failing address. If it is alone, only its history shows
+        // that it may be cut off. Its peers do not list it as missing if they saw it stop.
         if links.is_empty() && peer_addresses.clone().next().is_none() {
             for peer in &former {
                 coverage.add_missing(ReadError::Former.at(peer.name.as_str()));

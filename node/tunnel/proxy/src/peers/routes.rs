@@ -129,7 +129,7 @@ impl Peers {
                 while !self.links.is_superfluous(&link) {
                     links.changed().await;
                 }
-                tracing::trace!(target: LOG_TARGET, peer = %link.name, ?kind, dialled_here = link.dialled.is_some(), "no longer reading routes on a replaced connection");
+                tracing::trace!(target: LOG_TARGET, peer = %link.name, ?kind, dialled_here = link.outgoing_certificates.is_some(), "no longer reading routes on a replaced connection");
             };
             let error = tokio::select! {
                 biased;

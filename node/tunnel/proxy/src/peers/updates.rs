@@ -98,9 +98,9 @@ impl OwnStateReporter<'_> {
             );
         }
 
-        // A new certificate needs a new handshake, which is up to the proxy that has dialled the connection. Only that
-        // proxy has `dialled`.
-        if let Some(certificates) = &self.link.dialled {
+        // A new certificate needs a new handshake, which is up to the proxy that has opened the connection. Only that
+        // proxy has `outgoing_certificates`.
+        if let Some(certificates) = &self.link.outgoing_certificates {
             // If this proxy has a new certificate, this marks the connection for replacement.
             certificates.check_own(digests.certificate);
         }

@@ -34,7 +34,7 @@ pub struct ProxyHistory {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PastPeer {
     pub name: NodeName,
-    /// The addresses at which other proxies dial it.
+    /// The addresses at which other proxies connect to it.
     pub addresses: Vec<String>,
     /// Unused. Version 0.6.0 cannot read the file without it.
     pub appends_denials: bool,

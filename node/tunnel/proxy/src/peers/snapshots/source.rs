@@ -113,7 +113,8 @@ impl Snapshots {
     }
 
     /// Returns the followers of a source with their last addresses, without those that were forgotten or denied. For a
-    /// source that has lost its list of followers, each former peer may be one. `peers/source_dial.rs` dials them.
+    /// source that has lost its list of followers, each former peer may be one. `peers/source_connect.rs` connects to
+    /// them.
     pub(in crate::peers) fn remembered_followers(&self) -> Vec<PastPeer> {
         let state = self.state.lock();
         // This proxy is no source.

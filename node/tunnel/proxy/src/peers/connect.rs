@@ -1,9 +1,10 @@
 //! Opens a connection to a peer, and replaces it when necessary.
 //!
-//! [`super::maintain`] and [`super::source_dial`] decide whom to dial and when. They call [`Peers::dial`] or
-//! [`Peers::connect`] for the QUIC handshake and the hellos, and pass the result to [`Peers::serve_dialled`].
+//! [`super::maintain`] and [`super::source_connect`] decide whom to connect to, and when. They call
+//! [`Peers::connect_any`] or [`Peers::connect`] for the QUIC handshake and the hellos, and pass the result to
+//! [`Peers::serve_outgoing`].
 //!
-//! The proxy that has dialled a connection also opens its *successor*, a second connection that replaces it:
+//! The proxy that has opened a connection also opens its *successor*, a second connection that replaces it:
 //!
 //! | the connection | reason for the successor |
 //! |---|---|
@@ -23,8 +24,8 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use mesh_io::tasks::or_pending;
 use mesh_link::connect::{
-    AddressUse, ClientRole, Connector, Dialled, HandshakeCertificates, Remote, ReplaceReason,
-    TransportGuard, check_room, fingerprint, log_replacement, race_then_greet,
+    AddressUse, ClientRole, Connector, HandshakeCertificates, OutgoingConnection, Remote,
+    ReplaceReason, TransportGuard, check_room, fingerprint, log_replacement, race_then_greet,
 };
 use mesh_link::final_end;
 use mesh_link::quic::{Connection, Endpoint, identity};
@@ -44,16 +45,16 @@ use crate::context::lifecycle::Phase;
 /// The wait between attempts to replace a silent connection.
 const SILENT_RETRY: Duration = Duration::from_secs(1);
 
-/// The endpoints from which peers are dialled.
-pub(super) struct DialEndpoints {
+/// The endpoints from which this proxy connects to peers.
+pub(super) struct ClientEndpoints {
     /// The endpoint on which the proxy also listens.
     pub(super) endpoint: Endpoint,
-    /// The keys of endpoints that only dial.
+    /// The keys of endpoints that accept no connections.
     pub(super) keys: EndpointKeys,
 }
 
-/// A connection that this proxy has dialled, after both hellos.
-pub(super) struct DialledPeer {
+/// A connection that this proxy has opened, after both hellos.
+pub(super) struct OutgoingPeer {
     pub(super) hellos: PeerHandshake,
     /// The `host:port` at which the peer answered.
     pub(super) authority: String,
@@ -65,7 +66,7 @@ pub(super) struct DialledPeer {
 
 /// A connection before the hellos.
 struct PendingPeer {
-    dialled: Dialled,
+    outgoing: OutgoingConnection,
     authority: String,
     certificates: HandshakeCertificates,
     /// The deadline for the hellos.
@@ -76,24 +77,24 @@ impl Peers {
     /// Connects to the first peer that answers at one of `addresses`, and exchanges hellos. With `name`, accepts only
     /// the proxy of that name. Fails with [`PeerError::Superfluous`] if that peer already has a connection that
     /// answers.
-    pub(super) async fn dial(
+    pub(super) async fn connect_any(
         &self,
-        endpoints: &DialEndpoints,
+        endpoints: &ClientEndpoints,
         addresses: &[(String, AddressUse)],
         name: Option<&NodeName>,
-    ) -> Result<DialledPeer, PeerError> {
-        self.dial_with_reason(None, endpoints, addresses, name)
+    ) -> Result<OutgoingPeer, PeerError> {
+        self.connect_with_reason(None, endpoints, addresses, name)
             .await
     }
 
-    /// Like [`Self::dial`]. With a `reason`, the connection replaces an open one.
-    async fn dial_with_reason(
+    /// Like [`Self::connect_any`]. With a `reason`, the connection replaces an open one.
+    async fn connect_with_reason(
         &self,
         reason: Option<ReplaceReason>,
-        endpoints: &DialEndpoints,
+        endpoints: &ClientEndpoints,
         addresses: &[(String, AddressUse)],
         name: Option<&NodeName>,
-    ) -> Result<DialledPeer, PeerError> {
+    ) -> Result<OutgoingPeer, PeerError> {
         let timeout = self.settings.handshake_timeout();
         // One timeout for the resolver, and one for each name, however many addresses it has.
         let end = addresses
@@ -121,7 +122,7 @@ impl Peers {
             let is_answer = |error: &PeerError| {
                 !matches!(
                     error,
-                    PeerError::Timeout(_) | PeerError::Connect(_) | PeerError::Undialable(_)
+                    PeerError::Timeout(_) | PeerError::Connect(_) | PeerError::CannotConnect(_)
                 )
             };
             let error = errors.into_iter().max_by_key(is_answer);
@@ -133,10 +134,10 @@ impl Peers {
     /// port, so that a load balancer may choose another proxy.
     pub(super) async fn connect(
         &self,
-        endpoints: &DialEndpoints,
+        endpoints: &ClientEndpoints,
         remote: Remote,
         from_new_port: bool,
-    ) -> Result<DialledPeer, PeerError> {
+    ) -> Result<OutgoingPeer, PeerError> {
         let until = Instant::now() + self.settings.handshake_timeout();
         let handshake =
             || Box::pin(self.handshake(endpoints, remote.clone(), None, from_new_port, until));
@@ -148,7 +149,7 @@ impl Peers {
             && denials.status.now().digests.signed != 0
             && let Ok(pending) = handshake().await
         {
-            let connection = &pending.dialled.connection;
+            let connection = &pending.outgoing.connection;
             let exchange = Box::pin(denials.exchange(connection, Scope::Signed));
             let _ = timeout_at(until, exchange).await;
             connection.close(CloseCode::Done.code().into(), b"");
@@ -158,11 +159,11 @@ impl Peers {
 
     /// Serves a connection to `address`, and those that replace it, until all have ended. Returns why the last one
     /// ended.
-    pub(super) async fn serve_dialled(
+    pub(super) async fn serve_outgoing(
         self: &Arc<Self>,
-        endpoints: &DialEndpoints,
+        endpoints: &ClientEndpoints,
         address: &str,
-        peer: DialledPeer,
+        peer: OutgoingPeer,
     ) -> PeerError {
         let name = peer.hellos.peer.name.clone();
 
@@ -203,15 +204,15 @@ impl Peers {
         }
     }
 
-    /// Completes with the connection that replaces `connection`, which was dialled at `address`.
+    /// Completes with the connection that replaces `connection`, which was opened to `address`.
     async fn successor(
         &self,
-        endpoints: &DialEndpoints,
+        endpoints: &ClientEndpoints,
         address: &str,
         name: &NodeName,
         connection: &Connection,
         certificates: &HandshakeCertificates,
-    ) -> DialledPeer {
+    ) -> OutgoingPeer {
         // Agents spread their attempts over time, because a proxy has many of them. Peers do not.
         let no_spread = || Duration::ZERO;
 
@@ -220,20 +221,21 @@ impl Peers {
         let outdated = async {
             certificates.outdated(no_spread).await;
             let mut links = self.links.changes();
-            // Only the dialer of the connection in use replaces it, and only while it does not drain. `best.dialled` is
-            // `None` if the peer is that dialer.
+            // Only the proxy that has opened the connection in use replaces it, and only while it does not drain.
+            // `best.outgoing_certificates` is `None` if the peer has opened it.
             while self.lifecycle.phase() == Phase::Draining
                 || self
                     .links
                     .best(name)
-                    .is_none_or(|best| best.dialled.is_none())
+                    .is_none_or(|best| best.outgoing_certificates.is_none())
             {
                 links.changed().await;
             }
         };
 
         let transport = connection.transport();
-        let attempt = |reason| self.dial_again(endpoints, address, name, transport, Some(reason));
+        let attempt =
+            |reason| self.connect_again(endpoints, address, name, transport, Some(reason));
         // Calls `attempt` until it succeeds: periodically if the connection uses WebSocket, and once `outdated` has
         // completed.
         let replaced = self
@@ -245,24 +247,25 @@ impl Peers {
                 log_replacement(name, &peer.hellos.connection, reason);
                 peer
             }
-            peer = self.dial_while_silent(endpoints, address, name, connection) => peer,
+            peer = self.connect_while_silent(endpoints, address, name, connection) => peer,
         }
     }
 
-    /// Dials the peer while `connection` and all other connections to it are silent. Completes with the new connection.
-    async fn dial_while_silent(
+    /// Tries to connect to the peer while `connection` and all other connections to it are silent. Completes with the
+    /// new connection.
+    async fn connect_while_silent(
         &self,
-        endpoints: &DialEndpoints,
+        endpoints: &ClientEndpoints,
         address: &str,
         name: &NodeName,
         connection: &Connection,
-    ) -> DialledPeer {
+    ) -> OutgoingPeer {
         loop {
             connection.until_silence_is(true).await;
             // The silence may mean that UDP is blocked, which affects the transport of the next attempt.
             self.transports.silent(connection, Duration::ZERO);
             if self.links.answering(name).is_none()
-                && let Ok(peer) = Box::pin(self.dial_again(
+                && let Ok(peer) = Box::pin(self.connect_again(
                     endpoints,
                     address,
                     name,
@@ -278,8 +281,8 @@ impl Peers {
     }
 
     /// Serves one connection until it ends, in a span that adds the peer's address and name to each log line.
-    async fn serve_connection(self: &Arc<Self>, peer: DialledPeer) -> PeerError {
-        let DialledPeer {
+    async fn serve_connection(self: &Arc<Self>, peer: OutgoingPeer) -> PeerError {
+        let OutgoingPeer {
             hellos,
             certificates,
             transport,
@@ -301,31 +304,32 @@ impl Peers {
         error
     }
 
-    /// Dials a peer that is already connected over `transport`: at the addresses that it advertises, and at the one
-    /// that was `dialled` before. `reason` is `None` if the existing connection is silent.
-    async fn dial_again(
+    /// Opens another connection to a peer that is already connected over `transport`: at the addresses that it
+    /// advertises, and at the one that was used before (`previous`). `reason` is `None` if the existing connection is
+    /// silent.
+    async fn connect_again(
         &self,
-        endpoints: &DialEndpoints,
-        dialled: &str,
+        endpoints: &ClientEndpoints,
+        previous: &str,
         name: &NodeName,
         transport: PacketTransport,
         reason: Option<ReplaceReason>,
-    ) -> Result<DialledPeer, String> {
+    ) -> Result<OutgoingPeer, String> {
         // Replaced connections stay open for their streams, so their number is limited.
         check_room(self.links.of(name).len())?;
         let mut members = self.membership.members().into_iter();
         let member = members.find(|known| known.profile.name == *name);
         let member = member.ok_or("it is not a member of the mesh")?;
         let mut addresses = peer_addresses(&member.profile).to_vec();
-        addresses.retain(|address| address != dialled);
-        addresses.push(dialled.to_owned());
+        addresses.retain(|address| address != previous);
+        addresses.push(previous.to_owned());
 
         let with_usage = |address| {
             // Both proxies prefer UDP, so a WebSocket could not replace a UDP connection that still answers.
             let usage = if reason.is_some_and(|reason| {
                 reason == ReplaceReason::ReturnToUdp || transport == PacketTransport::Udp
             }) {
-                // Dials over UDP only.
+                // Connects over UDP only.
                 AddressUse::ReturnToUdp
             } else if self.settings.config().peers.contains(&address) {
                 AddressUse::Configured
@@ -336,16 +340,16 @@ impl Peers {
         };
         let addresses: Vec<_> = addresses.into_iter().map(with_usage).collect();
         tracing::trace!(target: LOG_TARGET, peer = %name, address = list(&addresses), ?reason, is_silent = reason.is_none(), "dialling a replacement for a connection");
-        self.dial_with_reason(reason, endpoints, &addresses, Some(name))
+        self.connect_with_reason(reason, endpoints, &addresses, Some(name))
             .await
             .map_err(|error| format!("{}: {error}", list(&addresses)))
     }
 
     /// Performs the QUIC handshake with one address, by the deadline `until`. With `name`, accepts only the proxy of
-    /// that name. Dials from the listening port, unless `from_new_port` is set.
+    /// that name. Connects from the listening port, unless `from_new_port` is set.
     async fn handshake(
         &self,
-        endpoints: &DialEndpoints,
+        endpoints: &ClientEndpoints,
         remote: Remote,
         name: Option<&NodeName>,
         from_new_port: bool,
@@ -357,11 +361,11 @@ impl Peers {
         let mut connector = Connector::new(&self.transports, parts, ClientRole::Peer, remote);
         connector.proxy = name;
         connector.listener = (!from_new_port).then_some(&endpoints.endpoint);
-        let dialled = connector.connect(until).await?;
+        let outgoing = connector.connect(until).await?;
         let own = fingerprint(&config.common.credentials);
-        let certificates = HandshakeCertificates::new(own, &dialled.connection);
+        let certificates = HandshakeCertificates::new(own, &outgoing.connection);
         Ok(PendingPeer {
-            dialled,
+            outgoing,
             authority,
             certificates,
             until,
@@ -375,19 +379,19 @@ impl Peers {
     ///
     /// - there is no `reason` to replace it;
     /// - the reason is to return to UDP, and it already uses UDP;
-    /// - the reason is a new certificate, and the peer has dialled it, and will therefore replace it.
+    /// - the reason is a new certificate, and the peer has opened it, and will therefore replace it.
     async fn greet_if_new(
         &self,
         pending: PendingPeer,
         reason: Option<ReplaceReason>,
-    ) -> Result<DialledPeer, PeerError> {
+    ) -> Result<OutgoingPeer, PeerError> {
         let PendingPeer {
-            dialled,
+            outgoing,
             authority,
             certificates,
             until,
         } = pending;
-        let connection = &dialled.connection;
+        let connection = &outgoing.connection;
         let certified = identity::identity(connection)?.name;
 
         // Check before the hello, after which the peer would register this connection.
@@ -397,7 +401,7 @@ impl Peers {
             .is_some_and(|best| match reason {
                 None => true,
                 Some(ReplaceReason::ReturnToUdp) => best.is_udp(),
-                Some(ReplaceReason::Certificate) => best.dialled.is_none(),
+                Some(ReplaceReason::Certificate) => best.outgoing_certificates.is_none(),
             })
         {
             tracing::trace!(target: LOG_TARGET, peer = %certified, ?reason, "dropping a new connection because an existing one suffices");
@@ -414,17 +418,17 @@ impl Peers {
             return Err(PeerError::Timeout(self.settings.handshake_timeout()));
         };
         match greeted {
-            Ok(hellos) => Ok(DialledPeer {
+            Ok(hellos) => Ok(OutgoingPeer {
                 hellos,
                 authority,
                 certificates,
-                transport: self.transports.accepted(&certified, &dialled),
+                transport: self.transports.accepted(&certified, &outgoing),
             }),
             Err(error) => {
                 let error = error.or_close_reason(connection);
                 self.close(connection, &error);
-                // If this proxy has dialled itself, its accepting side notices that first, and closes with the code
-                // `Superseded` before it sends a hello.
+                // If this proxy has connected to itself, its accepting side notices that first, and closes with the
+                // code `Superseded` before it sends a hello.
                 if certified == self.settings.name && error.is_superseded() {
                     return Err(PeerError::Itself);
                 }

@@ -1,11 +1,11 @@
-//! Dials between a source and its followers, without backoff.
+//! Connection attempts between a source and its followers, without backoff.
 //!
 //! A *source* is the proxy that shares its config, and its *followers* copy that config (see [`super::snapshots`]). A
 //! source that starts waits only `proxy.join_deadline` for followers with a newer config, so they must meet soon. Both
-//! sides dial, because a source that was restored from a backup may have lost the addresses of its followers, or may
-//! itself have a new one.
+//! sides try to connect, because a source that was restored from a backup may have lost the addresses of its followers,
+//! or may itself have a new one.
 //!
-//! [`super::maintain`] spawns this task in addition to its own dials, which back off. Most addresses come from
+//! [`super::maintain`] spawns this task in addition to its own attempts, which back off. Most addresses come from
 //! [`super::history`], because gossip forgets a proxy that has been stopped for long.
 
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use mesh_proto::name::NodeName;
 use tokio::time::{Instant, sleep_until};
 
 use super::Peers;
-use super::dial::{DialEndpoints, list};
+use super::connect::{ClientEndpoints, list};
 use super::maintain::LOG_TARGET;
 use crate::peers::history::PastPeer;
 
@@ -25,20 +25,20 @@ use crate::peers::history::PastPeer;
 /// ever more slowly. `quic.handshake_timeout` ends each one.
 const INTERVAL: Duration = Duration::from_secs(2);
 
-/// The wait before the first attempt, in which the usual dials may succeed.
+/// The wait before the first attempt, in which those of [`super::maintain`] may succeed.
 const FIRST_DELAY: Duration = Duration::from_millis(250);
 
 /// How often a follower probes the connection to its source. A source that has restarted without its keys cannot send a
-/// stateless reset, so its old connections look open, and the follower would not dial. Unanswered gossip does not mark
-/// them as [silent](mesh_proto::silence), but unanswered probes do.
+/// stateless reset, so its old connections look open, and the follower would not connect again. Unanswered gossip does
+/// not mark them as [silent](mesh_proto::silence), but unanswered probes do.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Peers {
-    /// Dials the source of a follower, or the followers of a source, while no connection to them responds. Ends with
-    /// this proxy.
+    /// Tries to connect to the source of a follower, or to the followers of a source, while no connection to them
+    /// responds. Ends with this proxy.
     pub(super) async fn maintain_source_and_followers(
         self: Arc<Self>,
-        endpoints: Arc<DialEndpoints>,
+        endpoints: Arc<ClientEndpoints>,
     ) {
         let mut tasks = Tasks::new("connection to a peer");
         let mut config = self.settings.changes();
@@ -70,10 +70,10 @@ impl Peers {
                 turn = turn.wrapping_add(1);
                 tracing::trace!(target: LOG_TARGET, is_source_missing = missing_source.is_some(), missing_followers = missing_followers.len(), "dialling the source or the followers without backoff");
                 if let Some(source) = &missing_source {
-                    self.dial_source(&endpoints, source, turn, &mut tasks);
+                    self.try_source(&endpoints, source, turn, &mut tasks);
                 }
                 for follower in &missing_followers {
-                    self.dial_remembered(&endpoints, follower, &mut tasks);
+                    self.try_remembered(&endpoints, follower, &mut tasks);
                 }
             }
 
@@ -87,7 +87,7 @@ impl Peers {
                 () = sleep_until(probe_at), if link.is_some() => {}
             }
             if !is_any_missing {
-                // A peer may just have been lost. The usual dials get `FIRST_DELAY` to reach it, as at the start.
+                // A peer may just have been lost. The usual attempts get `FIRST_DELAY` to reach it, as at the start.
                 due = due.max(Instant::now() + FIRST_DELAY);
             }
         }
@@ -101,16 +101,16 @@ impl Peers {
     /// 3. at a former peer that gossip does not know, because `proxy.peers` often names only the source.
     ///
     /// `turn` rises with each call, so that the last two attempts rotate through their candidates.
-    fn dial_source(
+    fn try_source(
         self: &Arc<Self>,
-        endpoints: &Arc<DialEndpoints>,
+        endpoints: &Arc<ClientEndpoints>,
         source: &NodeName,
         turn: usize,
         tasks: &mut Tasks,
     ) {
         let known = self.history.peers();
         if let Some(peer) = known.iter().find(|peer| peer.name == *source) {
-            self.dial_remembered(endpoints, peer, tasks);
+            self.try_remembered(endpoints, peer, tasks);
         }
 
         let own = self.membership.own();
@@ -133,14 +133,14 @@ impl Peers {
                     .all(|member| member.profile.name != peer.name)
         });
         if let Some(at) = turn.checked_rem(former.len()) {
-            self.dial_remembered(endpoints, &former[at], tasks);
+            self.try_remembered(endpoints, &former[at], tasks);
         }
     }
 
     /// Starts an attempt at the last addresses of a peer.
-    fn dial_remembered(
+    fn try_remembered(
         self: &Arc<Self>,
-        endpoints: &Arc<DialEndpoints>,
+        endpoints: &Arc<ClientEndpoints>,
         peer: &PastPeer,
         tasks: &mut Tasks,
     ) {
@@ -154,10 +154,10 @@ impl Peers {
         );
     }
 
-    /// Dials once in a task, which also serves the connection. With a `name`, it accepts no other proxy.
+    /// Makes one attempt in a task, which also serves the connection. With a `name`, it accepts no other proxy.
     fn start_attempt(
         self: &Arc<Self>,
-        endpoints: &Arc<DialEndpoints>,
+        endpoints: &Arc<ClientEndpoints>,
         addresses: Vec<(String, AddressUse)>,
         name: Option<NodeName>,
         tasks: &mut Tasks,
@@ -165,11 +165,11 @@ impl Peers {
         let peers = self.clone();
         let endpoints = endpoints.clone();
         tasks.spawn(async move {
-            let dial = Box::pin(peers.dial(&endpoints, &addresses, name.as_ref()));
-            match peers.lifecycle.cut.run_until_cancelled(dial).await {
+            let attempt = Box::pin(peers.connect_any(&endpoints, &addresses, name.as_ref()));
+            match peers.lifecycle.cut.run_until_cancelled(attempt).await {
                 Some(Ok(peer)) => {
                     let address = peer.authority.clone();
-                    peers.serve_dialled(&endpoints, &address, peer).await;
+                    peers.serve_outgoing(&endpoints, &address, peer).await;
                 }
                 Some(Err(error)) => {
                     tracing::debug!(target: LOG_TARGET, address = list(&addresses), %error, "a peer cannot be reached");
