@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use mesh_agent::AgentAssembly;
 use mesh_agent::extension::Extensions;
 use mesh_io::clock::WallClock;
 use mesh_io::net::{Network, SystemNetwork};
@@ -53,7 +54,7 @@ impl Default for AgentParts {
 }
 
 /// Every way to start an agent passes through this conversion, so each agent has all extensions.
-impl From<AgentParts> for mesh_agent::AgentParts {
+impl From<AgentParts> for AgentAssembly {
     fn from(parts: AgentParts) -> Self {
         Self {
             network: parts.network,

@@ -13,6 +13,7 @@ pub mod admin;
 mod agent;
 mod credentials;
 mod enrol;
+mod proxy;
 mod reload;
 #[cfg(test)]
 mod tests;
@@ -32,7 +33,7 @@ use mesh_link::hooks::Hooks;
 use mesh_link::observe::metrics::MetricsError;
 use mesh_link::observe::problems;
 use mesh_log::Log;
-use mesh_proxy::{Proxy, ProxyParts};
+use mesh_proxy::Proxy;
 use mesh_quic::random::Random;
 use mesh_store::Store;
 use prometheus::Registry;
@@ -43,6 +44,7 @@ use self::admin::{AdminError, DrainControl, Readiness};
 pub use self::agent::AgentParts;
 pub use self::enrol::report_expiry;
 pub use self::enrol::{EnrolError, enrol};
+pub use self::proxy::ProxyParts;
 use self::reload::LiveChangeCheck;
 pub use self::reload::{ChangeCheck, ReloadError, ReloadHandle};
 

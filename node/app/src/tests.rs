@@ -7,7 +7,7 @@ use mesh_config::testing::Files;
 use mesh_config::{NodeSpec, Role, RoleConfig, RoleStartError, Settings, resolve};
 use mesh_proxy::Proxy;
 
-use super::{AgentParts, Bound, Parts, start};
+use super::{AgentParts, Bound, Parts, ProxyParts, start};
 
 /// Returns a key of the public structs, and one beside them.
 fn keys(spec: &NodeSpec<impl RoleConfig>) -> (Duration, usize) {
@@ -86,7 +86,7 @@ async fn a_role_starts_alone_only_with_its_own_settings() {
     let of_proxy = settings(&files, "proxy", "quic.listen = '127.0.0.1:0'");
     let other = Agent::from_settings(of_proxy.clone(), AgentParts::new());
     assert!(matches!(other, Err(RoleStartError::OtherRole(Role::Proxy))));
-    let proxy = Proxy::from_settings(of_proxy, Default::default())
+    let proxy = Proxy::from_settings(of_proxy, ProxyParts::new())
         .await
         .unwrap();
 

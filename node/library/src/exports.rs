@@ -89,9 +89,10 @@ pub mod net {
 
 /// The proxy accepts agents and users, and connects users to the targets of agents.
 pub mod proxy {
+    pub use mesh_app::ProxyParts;
     pub use mesh_proxy::{
         AgentConnection, Dialer, DialerError, DirectStream, DisconnectReason, DrainReport,
-        InvalidQuery, Phase, Proxy, ProxyParts, Reports, StartError, Stream,
+        InvalidQuery, Phase, Proxy, Reports, StartError, Stream,
     };
 
     /// Listeners for users.

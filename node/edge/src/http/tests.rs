@@ -16,7 +16,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use certs::{Authority, Credentials, Kind, Request, Validity};
-use mesh_agent::{Agent, AgentParts};
+use mesh_agent::{Agent, AgentAssembly};
 use mesh_config::{AgentConfig, IngressConfig, IngressKind, ProxyConfig};
 use mesh_io::clock::WallClock;
 use mesh_io::net::SystemNetwork;
@@ -118,7 +118,16 @@ impl Mesh {
             "127.0.0.1:*".parse().unwrap(),
             "localhost:*".parse().unwrap(),
         ]);
-        let agent = Agent::from_settings(config.into(), AgentParts::new()).unwrap();
+        let assembly = AgentAssembly {
+            network: Arc::new(SystemNetwork),
+            registry: Registry::new(),
+            random: Random::system(),
+            clock: WallClock::system(),
+            hooks: Hooks::default(),
+            shards: vec![Handle::current()],
+            extend: |_, _| {},
+        };
+        let agent = Agent::from_settings(config.into(), assembly).unwrap();
         for _ in 0..500 {
             if !proxy.agent_connections().is_empty() {
                 break;

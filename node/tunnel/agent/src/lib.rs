@@ -24,4 +24,4 @@ pub use self::context::AgentContext;
 pub use self::identity::applicant;
 pub use self::report::AgentReporter;
 pub use self::serve::embedded::{Caller, ListenError, Listener, ServiceStream};
-pub use self::start::{Agent, AgentParts, StartError};
+pub use self::start::{Agent, AgentAssembly, StartError};

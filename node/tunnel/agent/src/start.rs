@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use mesh_config::{AgentSpec, Role, RoleSpec, RoleStartError, Settings};
 use mesh_io::clock::WallClock;
-use mesh_io::net::{Network, SystemNetwork};
+use mesh_io::net::Network;
 use mesh_io::tasks::Tasks;
 use mesh_link::connect::CLOSE_GRACE;
 use mesh_link::hooks::Hooks;
@@ -43,51 +43,18 @@ pub enum StartError {
     Metrics(#[from] MetricsError),
 }
 
-/// The dependencies of an agent, beside its config.
-///
-/// The defaults give an agent without extensions. The public type of this name is that of `mesh-app`, whose conversion
-/// to this one adds the signer and developer sessions.
+/// The parts from which an agent is created, besides its config. `mesh-app` creates this from the public `AgentParts`,
+/// which documents the fields, and adds the signer and developer sessions.
 #[derive(Debug)]
-pub struct AgentParts {
-    /// The sockets and the resolver.
+pub struct AgentAssembly {
     pub network: Arc<dyn Network>,
-    /// The registry for the metrics.
     pub registry: Registry,
-    /// The source of randomness.
     pub random: Random,
-    /// The clock that certificates are checked against.
     pub clock: WallClock,
-    /// The application's hooks.
     pub hooks: Hooks,
-    /// The runtimes over which connections are distributed.
     pub shards: Vec<Handle>,
     /// Adds the extensions. The agent calls it once, before it starts any task.
     pub extend: fn(&Arc<PoolContext>, &mut Extensions),
-}
-
-impl AgentParts {
-    /// Uses the system's network and clock, no hooks, no extensions, and the caller's runtime.
-    ///
-    /// # Panics
-    /// Panics outside of a tokio runtime.
-    #[must_use]
-    pub fn new() -> Self {
-        Self {
-            network: Arc::new(SystemNetwork),
-            registry: Registry::new(),
-            random: Random::system(),
-            clock: WallClock::system(),
-            hooks: Hooks::default(),
-            shards: vec![Handle::current()],
-            extend: |_, _| {},
-        }
-    }
-}
-
-impl Default for AgentParts {
-    fn default() -> Self {
-        Self::new()
-    }
 }
 
 /// A running agent. Dropping it cuts all streams immediately; use [`Agent::shutdown`] to leave in order.
@@ -114,13 +81,13 @@ pub struct Agent {
 
 impl Agent {
     /// Starts an agent without the metrics and admin listeners of `app::start`. It connects in
-    /// the background and retries without a limit; see [`Agent::connected`].
+    /// the background and retries without a limit; see [`Agent::connected`]. Pass an `AgentParts` as `parts`.
     ///
     /// # Errors
     /// If the settings are a proxy's, or the agent cannot start.
     pub fn from_settings(
         settings: Settings,
-        parts: impl Into<AgentParts>,
+        parts: impl Into<AgentAssembly>,
     ) -> Result<Self, RoleStartError<StartError>> {
         let RoleSpec::Agent(spec) = settings.0.into_role() else {
             return Err(RoleStartError::OtherRole(Role::Proxy));
@@ -132,7 +99,7 @@ impl Agent {
     #[doc(hidden)]
     pub fn from_spec(
         config: AgentSpec,
-        parts: AgentParts,
+        parts: AgentAssembly,
         sole_service: Option<Arc<dyn SoleService>>,
     ) -> Result<Self, StartError> {
         let node_metrics = NodeMetrics::new(&parts.registry)?;
