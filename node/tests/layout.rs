@@ -204,7 +204,7 @@ fn imports_are_found_in_every_spelling() {
 }
 
 #[test]
-fn the_checks_of_a_host_import_no_verb() {
+fn the_checks_of_a_host_import_no_command() {
     let mut sources = sources("node/cli/src/operate");
     sources.retain(|source| source.folder == "checks");
     assert!(!sources.is_empty());

@@ -53,9 +53,8 @@ pub(crate) use self::page::routes as page;
 pub(crate) use self::rebind::ListenerControl;
 use self::rebind::{AdminSettings, BoundListener};
 pub(crate) use self::state::{ApiState, Node};
+use crate::log_target;
 use crate::reload::RoleHandle;
-
-const LOG_TARGET: &str = "node::admin";
 
 /// An error that prevents a listener from starting.
 #[derive(Debug, thiserror::Error)]
@@ -272,11 +271,11 @@ impl Listeners {
         let _entered = runtime.enter();
         match AdminSocket::bind(path) {
             Ok(socket) => {
-                tracing::info!(target: LOG_TARGET, path = %path.display(), "commands reach this node at its default socket");
+                tracing::info!(target: log_target::ADMIN, path = %path.display(), "commands reach this node at its default socket");
                 self.default_socket = Some((socket, path.to_owned()));
             }
             Err(error) => {
-                tracing::info!(target: LOG_TARGET, path = %path.display(), %error, "cannot listen on the default socket; for commands such as `mesh status`, set admin.listen");
+                tracing::info!(target: log_target::ADMIN, path = %path.display(), %error, "cannot listen on the default socket; for commands such as `mesh status`, set admin.listen");
             }
         }
     }
@@ -395,7 +394,7 @@ fn metrics(registry: &Registry) -> Response {
             ([(header::CONTENT_TYPE, content_type)], text).into_response()
         }
         Err(error) => {
-            tracing::error!(target: LOG_TARGET, %error, "cannot encode metrics: this is a defect of the program");
+            tracing::error!(target: log_target::ADMIN, %error, "cannot encode metrics: this is a defect of the program");
             (StatusCode::INTERNAL_SERVER_ERROR, "cannot encode metrics\n").into_response()
         }
     }

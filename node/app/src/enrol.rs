@@ -14,8 +14,7 @@ use mesh_proto::backoff::Backoff;
 use rand::RngExt as _;
 
 use super::Parts;
-
-const LOG_TARGET: &str = "node::app::enrol";
+use crate::log_target;
 
 /// The bounds of the wait after a failed attempt. The actual wait is between half of the bound and all of it.
 const RETRY_FIRST: Duration = Duration::from_secs(1);
@@ -77,7 +76,7 @@ pub async fn enrol(mut settings: Settings, parts: &Parts) -> Result<Settings, En
         && let Err(error) = renewal::save(files, &renewed, &replaced).await
     {
         tracing::warn!(
-            target: LOG_TARGET,
+            target: log_target::RENEWAL,
             "cannot save the identity to {}: {error}; trying again every minute, and a restart before that enrols under a new name",
             files.cert().display()
         );
@@ -87,7 +86,7 @@ pub async fn enrol(mut settings: Settings, parts: &Parts) -> Result<Settings, En
         &renewed.credentials.identity().name,
         renewed.credentials.not_after(),
     );
-    tracing::info!(target: LOG_TARGET, agent = %name, until = %format_utc(until), "enrolled");
+    tracing::info!(target: log_target::RENEWAL, agent = %name, until = %format_utc(until), "enrolled");
     settings.0.renewal.enrolled = Some(Arc::new(Enrolled { replaced, unsaved }));
     let common = settings.0.base.common_mut();
     common.name.clone_from(name);
@@ -107,7 +106,7 @@ async fn request(spec: &AgentSpec, parts: &Parts) -> Result<Renewed, EnrolError>
         parts.random.generator(),
     );
     let mut warnings = Throttle::every(WARNING_INTERVAL);
-    tracing::info!(target: LOG_TARGET, prefix = %spec.common.name, proxies = spec.proxies.join(","), "enrolling");
+    tracing::info!(target: log_target::RENEWAL, prefix = %spec.common.name, proxies = spec.proxies.join(","), "enrolling");
     let files = spec.renewal.files.as_ref();
     let previous = if let Some(CredentialFiles::State(state)) = files {
         state.previous.as_deref()
@@ -130,9 +129,9 @@ async fn request(spec: &AgentSpec, parts: &Parts) -> Result<Renewed, EnrolError>
         );
         if !is_busy && warnings.should_report(std::mem::discriminant(&error)) {
             if let AttemptError::Denied(_) = error {
-                tracing::warn!(target: LOG_TARGET, %error, "the enrolment was refused; trying again");
+                tracing::warn!(target: log_target::RENEWAL, %error, "the enrolment was refused; trying again");
             } else {
-                tracing::warn!(target: LOG_TARGET, %signer, %error, "cannot enrol yet; check that a proxy and the signer (`mesh certs serve`) run");
+                tracing::warn!(target: log_target::RENEWAL, %signer, %error, "cannot enrol yet; check that a proxy and the signer (`mesh certs serve`) run");
             }
         }
         tokio::time::sleep(backoff.next_delay().mul_f64(rng.random_range(0.5..1.0))).await;

@@ -13,6 +13,7 @@ pub mod admin;
 mod agent;
 mod credentials;
 mod enrol;
+mod log_target;
 mod proxy;
 mod reload;
 #[cfg(test)]

@@ -16,6 +16,7 @@ use mesh_log::Log;
 
 use super::{Bound, Role};
 use crate::admin::ListenerControl;
+use crate::log_target;
 
 /// A reload was rejected. The node keeps its config.
 #[derive(Debug, thiserror::Error)]
@@ -230,7 +231,7 @@ impl ReloadHandle {
         match &self.log {
             Some(log) => {
                 if let Err(error) = log.configure(&log_filter) {
-                    tracing::error!(target: "node::app", %error, "invalid log filter; keeping the previous one");
+                    tracing::error!(target: log_target::CONFIG, %error, "invalid log filter; keeping the previous one");
                 }
             }
             // The application owns the log.

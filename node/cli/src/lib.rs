@@ -19,6 +19,7 @@ mod client;
 mod daemon;
 mod help;
 mod install;
+mod log_target;
 mod operate;
 mod process;
 mod terminal;

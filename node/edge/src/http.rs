@@ -92,8 +92,7 @@ use self::sso::TicketCache;
 use self::upgrade::AfterHttp;
 use self::upstream::Upstream;
 use crate::EdgeState;
-
-const LOG_TARGET: &str = "node::proxy::ingress::http";
+use crate::log_target;
 
 /// Serves HTTP on an `http` or `sites` ingress.
 pub(super) struct Server {
@@ -160,7 +159,7 @@ impl Server {
                     // A denied certificate must not get its first request through.
                     biased;
                     why = when_woken(self.revoked(&user)) => {
-                        tracing::warn!(target: LOG_TARGET, listen = %self.ingress.address, ?peer, why, "ended a connection of a user");
+                        tracing::warn!(target: log_target::INGRESS, listen = %self.ingress.address, ?peer, why, "ended a connection of a user");
                     }
                     () = served => {}
                 }
@@ -168,10 +167,10 @@ impl Server {
             // Health checks connect without sending anything.
             Ok(Ok(None)) => {}
             Ok(Err(error)) => {
-                tracing::debug!(target: LOG_TARGET, listen = %self.ingress.address, ?peer, %error, "a connection of a user failed");
+                tracing::debug!(target: log_target::INGRESS, listen = %self.ingress.address, ?peer, %error, "a connection of a user failed");
             }
             Err(_) => {
-                tracing::debug!(target: LOG_TARGET, listen = %self.ingress.address, ?peer, "a user connected and sent no request");
+                tracing::debug!(target: log_target::INGRESS, listen = %self.ingress.address, ?peer, "a user connected and sent no request");
             }
         }
     }
@@ -273,7 +272,7 @@ impl Server {
             let metrics = &self.ingress.context.env.metrics;
             metrics.http_request(self.kind, RequestEnd::Status(status));
         }
-        tracing::debug!(target: LOG_TARGET, listen = %self.ingress.address, peer = ?user.peer, %error, "a connection of a user failed");
+        tracing::debug!(target: log_target::INGRESS, listen = %self.ingress.address, peer = ?user.peer, %error, "a connection of a user failed");
     }
 }
 
@@ -292,7 +291,7 @@ impl ServeConnection for Server {
             Ok(accepted) => accepted,
             Err(error) if has_client_left(&error) => return,
             Err(error) => {
-                tracing::info!(target: LOG_TARGET, listen = %self.ingress.address, ?peer, %error, "TLS with a user failed");
+                tracing::info!(target: log_target::INGRESS, listen = %self.ingress.address, ?peer, %error, "TLS with a user failed");
                 return;
             }
         };

@@ -27,6 +27,7 @@ mod client_configs;
 mod client_hello;
 mod client_rates;
 mod http;
+mod log_target;
 mod readmission;
 mod sites;
 

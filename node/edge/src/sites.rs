@@ -19,10 +19,9 @@ use mesh_proxy::edge::{
 use tokio::io::AsyncWriteExt as _;
 
 use crate::client_hello::{self, Opening};
+use crate::log_target;
 use crate::readmission::{SiteVisit, readmit_at_site};
 use crate::{EdgeState, http};
-
-const LOG_TARGET: &str = "node::proxy::ingress::sites";
 
 /// The response to plain HTTP on a port with TLS. Clients would report a TLS alert as a malformed response.
 const USE_HTTPS: &[u8] =
@@ -91,7 +90,7 @@ impl Server {
             Ok(None) => {}
             Err(error) if has_client_left(&error) => {}
             Err(error) => {
-                tracing::info!(target: LOG_TARGET, listen = %self.ingress.address, ?peer, %error, "TLS with a user failed");
+                tracing::info!(target: log_target::INGRESS, listen = %self.ingress.address, ?peer, %error, "TLS with a user failed");
             }
         }
     }

@@ -20,6 +20,7 @@
 mod target_macro;
 
 mod limits;
+mod log_target;
 mod renew;
 mod sso;
 

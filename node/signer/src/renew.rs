@@ -31,6 +31,7 @@ use tokio::sync::SemaphorePermit;
 
 use crate::SignerContext;
 use crate::limits::{Group, RateLimits};
+use crate::log_target;
 use crate::sso::{self, SsoService};
 
 /// The line that ends a certificate in PEM.
@@ -130,7 +131,7 @@ async fn serve(
             // Waits for the client's end, so that the stream does not count as cut.
             Ok(()) => drop(stream.read_u8().await),
             Err(error) => {
-                tracing::debug!(target: "node::agent::signer", %error, "a request to the signer failed");
+                tracing::debug!(target: log_target::SIGNER, %error, "a request to the signer failed");
             }
         }
     };

@@ -73,8 +73,7 @@ pub use self::provider::{CheckedProvider, check as check_provider};
 use self::registration::ClientKind;
 pub(super) use self::rules::name_of_address;
 use crate::SignerContext;
-
-const LOG_TARGET: &str = "node::agent::sso";
+use crate::log_target;
 
 /// The most connections at one time.
 const CONNECTIONS_MAX: usize = 512;
@@ -146,7 +145,7 @@ impl Service for SsoEndpoint {
         if keys.is_enabled() {
             let pin = certs::sso::pin(&self.service.authority);
             let redirect = keys.redirect.address(&pin);
-            tracing::info!(target: LOG_TARGET, redirect, ca = %pin, "single sign-on is enabled");
+            tracing::info!(target: log_target::SIGNER, redirect, ca = %pin, "single sign-on is enabled");
         }
     }
 
@@ -169,7 +168,7 @@ impl StreamServer for SsoEndpoint {
             let _permit = permit;
             let exchange = self.exchange(&principal, &mut stream);
             if let Ok(Err(error)) = timeout(sso::EXCHANGE_TIMEOUT, exchange).await {
-                tracing::debug!(target: LOG_TARGET, %error, "a connection of a login failed");
+                tracing::debug!(target: log_target::SIGNER, %error, "a connection of a login failed");
             }
         })
     }
@@ -191,7 +190,7 @@ impl Service for IgnoredSso {
     fn on_started(&self) {
         if self.0.config().keys.sso.is_enabled() {
             tracing::warn!(
-                target: LOG_TARGET,
+                target: log_target::SIGNER,
                 "[sso] has no effect, because this agent is no signer: move it to the config of `mesh certs serve`"
             );
         }
@@ -206,7 +205,7 @@ impl Service for IgnoredSso {
 fn warn_of_renaming(old: &AgentSpec, new: &AgentSpec) {
     if let Some(key) = old.keys.sso.renaming_key(&new.keys.sso) {
         let why = format!("{key} {}", sso::RENAMES_PEOPLE);
-        tracing::warn!(target: LOG_TARGET, why, "people get other names at their next login");
+        tracing::warn!(target: log_target::SIGNER, why, "people get other names at their next login");
     }
 }
 

@@ -1,64 +1,113 @@
-//! Operators filter the log by target, and the default target of an event changes when its code moves.
-//! `log_events.txt` therefore lists each event and span: its target, a space, and its message or name.
+//! Operators filter the log by target, and the default target of an event changes when its code moves. Each event
+//! therefore names an area, or is a line of the access or audit log. `log_events.txt` lists those lines, which
+//! programs read.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
-use super::{Source, sources};
+use super::{LOG_TARGETS, crates, sources};
 
 const LIST: &str = "tests/layout/log_events.txt";
 
-/// The name of each crate that logs, and its directory in `node`.
-const CRATES: &[(&str, &str)] = &[
-    ("mesh_cli", "cli/src"),
-    ("mesh_app", "app/src"),
-    ("mesh_proxy", "proxy/src"),
-    ("mesh_agent", "agent/src"),
-    ("mesh_session", "session/src"),
-    ("mesh_develop", "develop/src"),
-    ("mesh_pool", "pool/src"),
-    ("mesh_user", "user/src"),
-    ("mesh_store", "store/src"),
-    ("mesh_link", "link/src"),
-    ("mesh_config", "config/src"),
-    ("mesh_io", "io/src"),
-    ("mesh_quic", "quic/src"),
-    ("mesh_os", "os/src"),
+/// The targets below `node::`. The manual names some of them, and filters in users' configs can name all.
+const AREAS: [&str; 24] = [
+    "admin",
+    "agent",
+    "agent::kubernetes",
+    "agent::pool",
+    "agent::signer",
+    "agent::workload",
+    "cli",
+    "cli::reload",
+    "config",
+    "connect",
+    "http",
+    "io",
+    "problems",
+    "proxy",
+    "proxy::ingress",
+    "proxy::ingress::acme",
+    "proxy::peers",
+    "proxy::router",
+    "proxy::tunnels",
+    "quic",
+    "renewal",
+    "revocation",
+    "store",
+    "user",
 ];
 
 #[test]
-fn log_events_have_their_listed_targets() {
+fn the_lines_of_the_access_and_audit_logs_are_listed() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(LIST);
-    let text = fs::read_to_string(&path).unwrap();
-    let mut listed: BTreeSet<String> = text.lines().map(str::to_owned).collect();
-    let found = events();
-    let lost: Vec<_> = listed.difference(&found).collect();
+    let found: BTreeSet<String> = events()
+        .iter()
+        .filter_map(|event| Some(format!("{} {}", literal(&event.target)?, event.message)))
+        .collect();
+
+    let text = fs::read_to_string(path).unwrap();
+    let listed: BTreeSet<String> = text.lines().map(str::to_owned).collect();
+    let differences: Vec<_> = found.symmetric_difference(&listed).collect();
     assert!(
-        lost.is_empty(),
-        "the source no longer has these events of node/{LIST}: {lost:#?}\n\
-         If an event has moved, give it its listed target with `target:`. \
-         If you have reworded or removed it, edit or delete its line."
-    );
-    if std::env::var_os("BLESS").is_some() {
-        listed.clone_from(&found);
-        fs::write(path, Vec::from_iter(found.clone()).join("\n") + "\n").unwrap();
-    }
-    let new: Vec<_> = found.difference(&listed).collect();
-    assert!(
-        new.is_empty(),
-        "node/{LIST} lacks these events: {new:#?}\nAdd them with `BLESS=1 cargo test log_events`."
+        differences.is_empty(),
+        "only the source or only node/{LIST} has these events: {differences:#?}"
     );
 }
 
 #[test]
-fn the_filter_node_covers_the_events_of_all_crates() {
-    let mut found = events();
-    found.retain(|event| event.starts_with("mesh_"));
+fn every_other_event_names_an_area() {
+    let mut events = events();
+    events.retain(|event| {
+        !matches!(literal(&event.target), Some("access" | "audit"))
+            && !event.target.starts_with("log_target::")
+    });
+    let messages: Vec<_> = events.iter().map(|event| &event.message).collect();
     assert!(
-        found.is_empty(),
-        "give these events the target `node::MODULE`: {found:#?}"
+        messages.is_empty(),
+        "give these events a target from the `log_target.rs` of their crate: {messages:#?}"
     );
+}
+
+#[test]
+fn the_crates_declare_the_known_areas() {
+    let mut declared = BTreeSet::new();
+    for row in crates::all() {
+        let mut sources = sources(&format!("{}/src", row.directory));
+        sources.retain(|source| source.folder == LOG_TARGETS);
+        for source in sources {
+            let constants = source.code.split("&str = \"").skip(1);
+            declared.extend(constants.map(|rest| rest.split('"').next().unwrap().to_owned()));
+        }
+    }
+    assert_eq!(declared, AREAS.map(|area| format!("node::{area}")).into());
+}
+
+/// An event or a span.
+struct Event {
+    /// The expression after `target:`, or nothing.
+    target: String,
+    message: String,
+}
+
+fn events() -> Vec<Event> {
+    let mut events = Vec::new();
+    for row in crates::all() {
+        for source in sources(&format!("{}/src", row.directory)) {
+            for arguments in calls(&source.code).map(arguments) {
+                let target = arguments[0].strip_prefix("target: ").unwrap_or_default();
+                let message = arguments.iter().find_map(|argument| literal(argument));
+                let path = source.path.display();
+                let message =
+                    message.unwrap_or_else(|| panic!("{path}: give each event a message"));
+                events.push(Event {
+                    target: target.to_owned(),
+                    message: message.split("\\\n").map(str::trim_start).collect(),
+                });
+            }
+        }
+    }
+    events
 }
 
 /// Returns the code after the opening parenthesis of each event and span.
@@ -68,30 +117,6 @@ fn calls(code: &str) -> impl Iterator<Item = &str> {
     ]
     .into_iter()
     .flat_map(|name| code.split(name).skip(1))
-}
-
-fn events() -> BTreeSet<String> {
-    let mut modules = BTreeMap::new();
-    for (name, directory) in CRATES {
-        for Source { path, code, .. } in sources(directory) {
-            let path = format!("{name}/{}", path.with_extension("").display());
-            modules.insert(path.trim_end_matches("/lib").replace('/', "::"), code);
-        }
-    }
-    let mut events = BTreeSet::new();
-    for (module, code) in &modules {
-        for arguments in calls(code).map(arguments) {
-            let target = match arguments[0].strip_prefix("target: ") {
-                Some(value) => literal(value).unwrap_or_else(|| constant(&modules, module, value)),
-                None => module,
-            };
-            let message = arguments.iter().find_map(|argument| literal(argument));
-            let message = message.unwrap_or_else(|| panic!("{module}: give each event a message"));
-            let message: String = message.split("\\\n").map(str::trim_start).collect();
-            events.insert(format!("{target} {message}"));
-        }
-    }
-    events
 }
 
 /// Splits a call at the commas outside of strings and brackets, up to its closing parenthesis.
@@ -120,19 +145,4 @@ fn arguments(call: &str) -> Vec<&str> {
 
 fn literal(expression: &str) -> Option<&str> {
     expression.strip_prefix('"')?.strip_suffix('"')
-}
-
-/// Returns the value of a constant that `module` defines, or imports from its parent or a sibling.
-fn constant<'a>(modules: &'a BTreeMap<String, String>, module: &str, name: &str) -> &'a str {
-    let code = &modules[module];
-    if let Some((_, rest)) = code.split_once(&format!("const {name}: &str = \"")) {
-        return rest.split('"').next().unwrap();
-    }
-    let imports = code.split("use super").skip(1);
-    let import = imports
-        .filter_map(|rest| rest.split(';').next())
-        .find(|import| import.contains(name))
-        .unwrap_or_else(|| panic!("{module}: define {name} here, or import it with `use super::`"));
-    let [parent, sibling] = [module, import].map(|path| path.rsplit_once("::").unwrap().0);
-    constant(modules, &format!("{parent}{sibling}"), name)
 }

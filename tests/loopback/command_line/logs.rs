@@ -362,7 +362,7 @@ async fn journal_lines_have_a_level_prefix() -> Result {
     ensure!(lines[0].starts_with("<4>WARN node::"), "{text}");
     let started = lines.iter().find(|line| line.contains("proxy started"));
     ensure!(
-        started.is_some_and(|line| line.starts_with("<6>INFO node::proxy::start: proxy started ")),
+        started.is_some_and(|line| line.starts_with("<6>INFO node::proxy: proxy started ")),
         "{text}"
     );
     // JSON lines keep the time, because programs read this field.

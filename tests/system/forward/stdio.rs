@@ -233,7 +233,7 @@ fn ssh_shows_the_limit_of_connections() -> Result {
 async fn a_stream_moves_to_a_new_certificate() -> Result {
     let echo = Service::echo().await?;
     let setup = Setup {
-        proxy: "[log]\nlevel = 'info,node::proxy::users=debug'",
+        proxy: "[log]\nlevel = 'info,node::proxy=debug'",
         ..Setup::default()
     };
     let mut mesh = Forwarding::start_as(1, &[echo.rule()], setup)?;

@@ -20,8 +20,7 @@ use super::{
     acme, agents, bundle, deny, intercepts, log, mesh, node, rights, shared_config, tunnels,
     whole_mesh,
 };
-
-const LOG_TARGET: &str = "node::admin::api";
+use crate::log_target;
 
 /// The maximum size of a request body, in bytes: somewhat more than the largest tunnel.
 const BODY_BYTES_MAX: usize = 256 << 10;
@@ -50,7 +49,7 @@ pub(crate) fn routes(state: ApiState) -> Router {
     }
     let (router, document) = api.split_for_parts();
     let document = document.to_json().unwrap_or_else(|error| {
-        tracing::error!(target: LOG_TARGET, %error, "cannot generate the document of the admin API: this is a defect of the program");
+        tracing::error!(target: log_target::ADMIN, %error, "cannot generate the document of the admin API: this is a defect of the program");
         String::new()
     });
     router

@@ -24,8 +24,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::error::ErrorResponse;
 use super::state::Node;
-
-const LOG_TARGET: &str = "node::admin::events";
+use crate::log_target;
 
 /// The time between two events for a viewer.
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -203,7 +202,7 @@ fn encode(
     };
     let mut text = format!("event: {name}\ndata: ").into_bytes();
     if let Err(error) = serde_json::to_writer(&mut text, &event) {
-        tracing::error!(target: LOG_TARGET, %error, "cannot encode an event of the admin page: this is a defect of the program");
+        tracing::error!(target: log_target::ADMIN, %error, "cannot encode an event of the admin page: this is a defect of the program");
     }
     text.extend_from_slice(b"\n\n");
     text.into()

@@ -13,7 +13,8 @@ use mesh_io::live::Live;
 use mesh_io::net::BoxFuture;
 use tokio_util::sync::CancellationToken;
 
-use super::{AdminAuth, AdminError, LOG_TARGET};
+use super::{AdminAuth, AdminError};
+use crate::log_target;
 
 /// The interval of attempts to bind an address that is not available.
 const BIND_INTERVAL: Duration = Duration::from_secs(1);
@@ -152,7 +153,7 @@ impl<S: Send + Sync + 'static> Rebinding<S> {
                     Ok(bound) => listener = bound,
                     Err(_) if is_retry => {}
                     Err(error) => {
-                        tracing::error!(target: LOG_TARGET, %error, "closed the previous listener, and cannot open the new one, retrying; free the address or change the key");
+                        tracing::error!(target: log_target::ADMIN, %error, "closed the previous listener, and cannot open the new one, retrying; free the address or change the key");
                     }
                 }
                 self.address.replace(listener.as_ref().and_then(L::address));

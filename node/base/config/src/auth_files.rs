@@ -13,8 +13,7 @@ use super::secret::{TOKENS_FILE_BYTES_MAX, remaining_tokens};
 use super::sections::authorities::remaining_authorities;
 use super::snapshot::{SharedFiles, name_in_copy};
 use super::{AuthFile, ConfigErrors, IngressAuth, NodeSpec, Resolved, RoleConfig, input};
-
-const LOG_TARGET: &str = "node::config::auth_files";
+use crate::log_target;
 
 /// The current texts of files. It omits those whose content is unknown.
 #[derive(Clone, Default)]
@@ -49,7 +48,7 @@ impl AuthFiles {
             };
             if let Err(error) = &text && input::exists(path) == Some(true) {
                 tracing::error!(
-                    target: LOG_TARGET,
+                    target: log_target::CONFIG,
                     file = %path.display(), error = error.what,
                     "cannot read a file of auth, so entries that were removed from it are still accepted"
                 );
@@ -131,7 +130,7 @@ impl<C: RoleConfig> NodeSpec<C> {
             } else if let Some(limited) = files.limit(auth) {
                 if limited != *auth {
                     let (file, accepted) = (file.path().display(), entry_count(&limited));
-                    tracing::warn!(target: LOG_TARGET, %file, accepted, "applied a file of auth in part: entries that it lacks are refused, and new ones wait");
+                    tracing::warn!(target: log_target::CONFIG, %file, accepted, "applied a file of auth in part: entries that it lacks are refused, and new ones wait");
                 }
                 results.push((std::mem::replace(auth, limited.clone()), limited));
             }

@@ -77,6 +77,7 @@ mod layers;
 mod lifetimes;
 mod load;
 mod loaded;
+mod log_target;
 mod origins;
 mod parse;
 mod plan;

@@ -14,6 +14,7 @@ use rustls_pki_types::CertificateDer;
 use serde::Deserialize;
 
 use super::input::read_text;
+use crate::log_target;
 
 const FILE_BYTES_MAX: u64 = 64 << 10;
 
@@ -170,7 +171,7 @@ impl LifetimesFile {
         match read.await.ok().flatten() {
             Some(Ok(lifetimes)) => *self.last.lock() = lifetimes,
             Some(Err(error)) if self.warnings.lock().should_report(error.clone()) => {
-                tracing::warn!(target: "node::agent::signer", %error, "the previous lifetimes stay in force, but the signer would not start again");
+                tracing::warn!(target: log_target::SIGNER, %error, "the previous lifetimes stay in force, but the signer would not start again");
             }
             Some(Err(_)) | None => {}
         }

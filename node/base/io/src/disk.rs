@@ -17,6 +17,7 @@ use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
 pub use self::threads::{run_blocking, write_in_time};
+use crate::log_target;
 use crate::tasks::{Erased, restore};
 
 /// The duration after which an operation is overdue.
@@ -151,7 +152,7 @@ fn try_each_erased(paths: &[PathBuf], new_read: &dyn Fn() -> Read) -> Vec<Option
                         continue;
                     }
                     tracing::warn!(
-                        target: "node::disk",
+                        target: log_target::IO,
                         file = %path.display(),
                         "a file does not respond, so its changes do not apply until it does; check its disk"
                     );

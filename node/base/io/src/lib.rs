@@ -39,6 +39,7 @@ pub mod escape;
 pub mod forward;
 pub mod http;
 pub mod live;
+mod log_target;
 pub mod memory;
 pub mod message;
 pub mod net;

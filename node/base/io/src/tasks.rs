@@ -17,8 +17,7 @@ use tokio::time::Instant;
 use tokio_util::future::FutureExt as _;
 use tokio_util::sync::CancellationToken;
 
-/// The target that operators name in `log.level`.
-const LOG_TARGET: &str = "node::tasks";
+use crate::log_target;
 
 /// Awaits `future`, or never completes if there is none. For optional branches of `select!`.
 pub fn or_pending<F: Future>(future: Option<F>) -> impl Future<Output = F::Output> {
@@ -183,7 +182,7 @@ impl Tasks {
             && error.is_panic()
         {
             tracing::error!(
-                target: LOG_TARGET,
+                target: log_target::IO,
                 task = self.what,
                 %error,
                 "a task panicked: this is a defect of the program, please report it with this line; the node continues"

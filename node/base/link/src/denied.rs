@@ -28,8 +28,6 @@ pub use self::storage::FILE_NAME;
 use crate::connections::TrackedConnection;
 use crate::quic::{Connection, identity};
 
-const LOG_TARGET: &str = "node::denied";
-
 /// The path at which the signer accepts an entry from a proxy of version 0.6.0.
 pub const SIGNER_PATH: &str = "/deny";
 

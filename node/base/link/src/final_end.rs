@@ -9,9 +9,8 @@ use mesh_io::tasks::or_pending;
 use mesh_proto::close::CloseCode;
 use rustls_pki_types::CertificateDer;
 
+use crate::log_target;
 use crate::quic::{CloseReason, Connection, ConnectionError, identity};
-
-const LOG_TARGET: &str = "node::final_end";
 
 /// Completes with the reason when the certificate's final end has passed. Without one, it never completes, and has
 /// neither a timer nor an allocation.
@@ -33,7 +32,7 @@ pub fn enforce(
         Box::pin(async move {
             let why = end.wait(clock).await;
             if connection.close_reason().is_none() {
-                tracing::warn!(target: LOG_TARGET, remote = %connection.remote_address(), why, "closed a connection");
+                tracing::warn!(target: log_target::IO, remote = %connection.remote_address(), why, "closed a connection");
                 connection.close(CloseCode::Untrusted.code().into(), why.as_bytes());
             }
             std::future::pending().await

@@ -32,6 +32,7 @@ pub use self::route::FlowAddresses;
 pub(crate) use self::route::RouteWatch;
 pub use self::target::TargetEnd;
 pub use self::tunnel::{admit, early_bytes, opened, over};
+use crate::log_target;
 use crate::observe::metrics::{FlowMetrics, GaugeGuard, PacketCounters};
 use crate::quic::StreamError;
 
@@ -122,7 +123,7 @@ pub async fn pass(
     let activity = Activity::new(Instant::now());
     let end = pin!(activity.quiet_after(leaving));
     if let Err(error) = relay(&mut *client, &mut *target, metrics, &activity, end).await {
-        tracing::debug!(target: "node::flow", %error, "a flow failed");
+        tracing::debug!(target: log_target::IO, %error, "a flow failed");
     }
 }
 

@@ -47,6 +47,7 @@ pub mod flow;
 pub mod gateway;
 pub mod hooks;
 pub mod instance;
+mod log_target;
 pub mod observe;
 #[cfg_attr(not(unix), path = "paths/unsupported.rs")]
 pub mod paths;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use mesh_proto::wire::TraceContext;
 
-const LOG_TARGET: &str = "node::revocation";
+use crate::log_target;
 
 /// The value of `cut` in the access log.
 pub const CUT: &str = "revoked";
@@ -16,7 +16,7 @@ pub const CUT: &str = "revoked";
 /// Logs the end. `trace` leads to the line of the access log, which has the agent, the target and the client.
 pub fn log(principal: &dyn Display, trace: Option<TraceContext>, why: &str) {
     let trace = trace.map(|trace| tracing::field::display(trace.id()));
-    tracing::warn!(target: LOG_TARGET, %principal, why, trace, "ended a stream that is no longer allowed");
+    tracing::warn!(target: log_target::REVOCATION, %principal, why, trace, "ended a stream that is no longer allowed");
 }
 
 /// Logs that the stream ends after `delay`, unless its right returns.
@@ -27,5 +27,5 @@ pub fn log_pending(
     delay: Duration,
 ) {
     let trace = trace.map(|trace| tracing::field::display(trace.id()));
-    tracing::warn!(target: LOG_TARGET, %principal, why, trace, ends_in = ?delay, "a stream is no longer allowed, and will end unless the config allows it again");
+    tracing::warn!(target: log_target::REVOCATION, %principal, why, trace, ends_in = ?delay, "a stream is no longer allowed, and will end unless the config allows it again");
 }

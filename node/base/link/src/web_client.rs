@@ -20,9 +20,7 @@ use rustls_pki_types::CertificateDer;
 use tokio_rustls::TlsConnector;
 
 use super::connect::through_http_proxy;
-
-/// The target that operators name in `log.level`.
-const LOG_TARGET: &str = "node::proxy::ingress::http::target_tls";
+use crate::log_target;
 
 /// ACME requires this header (RFC 8555, section 6.1), and so do many firewalls.
 const USER_AGENT: &str = concat!("mesh-node/", env!("CARGO_PKG_VERSION"));
@@ -164,7 +162,7 @@ fn system_authorities() -> RootCertStore {
     let (added, _) = roots.add_parsable_certificates(system.certs);
     if added == 0 {
         tracing::warn!(
-            target: LOG_TARGET,
+            target: log_target::INGRESS,
             errors = ?system.errors,
             "this system has no certificate authorities: https targets require the ingress's upstream_ca, and ACME its tls.acme_ca"
         );

@@ -16,6 +16,7 @@ mod file;
 mod h2_events;
 pub mod journal;
 mod line;
+mod log_target;
 mod queue;
 mod recent;
 
@@ -43,9 +44,6 @@ use self::line::{TextFields, Utc};
 pub use self::queue::LineQueue;
 pub use self::recent::LastLines;
 use self::recent::{LineFormat, LogWriter};
-
-/// The target that operators name in `log.level`.
-const LOG_TARGET: &str = "node::log";
 
 /// The declaration of [`dropped_lines`], for the catalog of a node's metrics.
 pub const DROPPED_LINES: Declaration = Declaration::new(
@@ -240,8 +238,8 @@ impl Log {
                 // `self` keeps the sender alive.
                 _ = state.changed() => {}
                 () = sleep_until(until) => match self.reset() {
-                    Ok(()) => tracing::info!(target: LOG_TARGET, level = self.level().level, "restored the configured log filter"),
-                    Err(error) => tracing::error!(target: LOG_TARGET, %error, "cannot restore the configured log filter; keeping the temporary one"),
+                    Ok(()) => tracing::info!(target: log_target::IO, level = self.level().level, "restored the configured log filter"),
+                    Err(error) => tracing::error!(target: log_target::IO, %error, "cannot restore the configured log filter; keeping the temporary one"),
                 },
             }
         }

@@ -35,6 +35,7 @@ pub mod flow;
 pub mod frames;
 pub mod identity;
 pub mod keys;
+mod log_target;
 pub mod meter;
 pub mod open;
 mod padding;

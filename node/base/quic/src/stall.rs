@@ -27,6 +27,7 @@ use tokio::time::Instant;
 pub use self::kept::KeptBytes;
 use self::kept::KeptSlot;
 use super::driver::{LaneBudget, RecvStream};
+use crate::log_target;
 use crate::meter::StreamMeter;
 use crate::transport::STREAM_WINDOW_BYTES_MAX;
 
@@ -411,7 +412,7 @@ impl StallBudget {
         let cut = victims.streams.len() as u64;
         let streams = self.recent_resets().map_or(0, |earlier| earlier.streams) + cut;
         tracing::warn!(
-            target: "node::quic::stall",
+            target: log_target::QUIC,
             cut,
             stalled = count,
             client = victims.largest_client,

@@ -12,6 +12,7 @@ use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, UdpPoller};
 
 use crate::connection_id::mark;
+use crate::log_target;
 
 /// The requested size of UDP socket buffers, in bytes. The kernel grants at most `net.core.rmem_max` and `wmem_max`;
 /// the granted size is reported.
@@ -55,7 +56,7 @@ pub fn bind(address: SocketAddr, shards: u16) -> io::Result<UdpBinding> {
         && let Err(error) = net::steer(&socket, shards, mark(0))
     {
         tracing::warn!(
-            target: "node::net::system",
+            target: log_target::QUIC,
             %error,
             "the kernel cannot deliver packets to the shard of their connection: \
              agents whose address changes lose their connections, and proxies may not reach each other; \

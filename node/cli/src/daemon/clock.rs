@@ -5,9 +5,8 @@ use std::time::Duration;
 use mesh_config::{Resolved, Sources};
 use mesh_io::throttle::Throttle;
 
+use crate::log_target;
 use crate::terminal::error::{CliError, failed, usage};
-
-const LOG_TARGET: &str = "node::cli::run";
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -32,7 +31,7 @@ pub(super) async fn wait_until_set(sources: &Sources) -> Result<Resolved, CliErr
             return Err(usage(error));
         }
         if warnings.should_report(()) {
-            tracing::warn!(target: LOG_TARGET, %error, "waiting until this host's clock is set");
+            tracing::warn!(target: log_target::CLI, %error, "waiting until this host's clock is set");
         }
         tokio::time::sleep(CHECK_INTERVAL).await;
     }

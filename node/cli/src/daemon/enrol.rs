@@ -12,9 +12,8 @@ use tokio::sync::watch;
 use super::clock;
 use super::reload::{self, Reloader};
 use super::supervisor::Supervisor;
+use crate::log_target;
 use crate::terminal::error::CliError;
-
-const LOG_TARGET: &str = "node::cli::enrol";
 
 /// Waits for the clock if `awaits_clock` has the sources of the config, and enrols if the settings require it. Meanwhile,
 /// the supervisor sees an agent without a proxy, and so does not restart it.
@@ -45,7 +44,7 @@ pub(super) async fn obtain_identity(
                     break enrolled.map_err(|error| CliError::Failed(error.to_string()));
                 }
                 loaded = reloader.read_before_start() => {
-                    tracing::info!(target: LOG_TARGET, "reloaded the config before the enrolment");
+                    tracing::info!(target: log_target::CLI, "reloaded the config before the enrolment");
                     loaded
                 }
             },

@@ -31,10 +31,9 @@ use tokio::runtime::Handle;
 use tokio::time::Instant;
 
 use self::denials::Denials;
+use crate::log_target;
 use crate::process::watch::{FileWatch, Scan, Scanner};
 use crate::terminal::error::CliError;
-
-const LOG_TARGET: &str = "node::cli::reload";
 
 /// The delays before an invalid config is read again.
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
@@ -318,7 +317,7 @@ impl Reloader {
         ) = match result {
             Ok(read) => read,
             Err(error) => {
-                tracing::error!(target: LOG_TARGET, %error, "reading the config failed; the running config is unchanged");
+                tracing::error!(target: log_target::RELOAD, %error, "reading the config failed; the running config is unchanged");
                 self.pending = None;
                 self.retry = Some(Retry::after(u32::MAX, error.to_string()));
                 return None;
@@ -409,7 +408,7 @@ impl Reloader {
             .map(|file| file.display().to_string())
             .collect();
         if let Some(problem) = reload_delayed(&names).filter(|_| files != self.unsettled) {
-            tracing::warn!(target: LOG_TARGET, remedy = problem.remedy.to_string(), "{}", problem.what);
+            tracing::warn!(target: log_target::RELOAD, remedy = problem.remedy.to_string(), "{}", problem.what);
         }
         if let Some(node) = node {
             node.last_reload().set_unsettled(names);

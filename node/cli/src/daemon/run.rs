@@ -28,14 +28,13 @@ use super::enrol;
 use super::reload::{self, Reloader};
 use super::supervisor::Supervisor;
 use crate::client::admin::default_socket;
+use crate::log_target;
 use crate::process::logging::{init_log, report_dropped};
 use crate::process::runtime::{BLOCKED_GRACE, Signals, block_on, single_threaded};
 use crate::process::sources::SourceArgs;
 use crate::terminal::error::CliError;
 use crate::terminal::output;
 use crate::terminal::program::invocation;
-
-const LOG_TARGET: &str = "node::cli::run";
 
 /// Arguments of a node.
 #[derive(Debug, Args)]
@@ -102,13 +101,13 @@ fn serve(
     prepare(&mut loaded)?;
     let log = init_node_log(&loaded.settings)?;
     for warning in &loaded.warnings {
-        tracing::warn!(target: LOG_TARGET, "{warning}");
+        tracing::warn!(target: log_target::CLI, "{warning}");
     }
     if let Some(default) = &loaded.settings.renewal().default_state {
-        tracing::info!(target: LOG_TARGET, path = %default.path.display(), "using the default state directory");
+        tracing::info!(target: log_target::CLI, path = %default.path.display(), "using the default state directory");
     }
     for error in loaded.tolerated.iter().flatten() {
-        tracing::error!(target: LOG_TARGET, %error, "starting despite an error of the config; reloads fail until it is corrected");
+        tracing::error!(target: log_target::CLI, %error, "starting despite an error of the config; reloads fail until it is corrected");
     }
     let shards = loaded.settings.quic().shards;
     let threads = Threads::start(shards).map_err(|error| {
@@ -146,12 +145,12 @@ fn serve(
         tokio::select! {
             biased;
             name = signals.next() => {
-                tracing::info!(target: LOG_TARGET, signal = name, "shutting down; a second signal exits immediately");
+                tracing::info!(target: log_target::CLI, signal = name, "shutting down; a second signal exits immediately");
             }
             never = report_connection(connected, on_connected) => match never {},
             error = enrol::needs_restart(agent, sources) => outcome = Err(error),
             () = reload_until_drain(&mut bound, &mut reloader, &supervisor) => {
-                tracing::info!(target: LOG_TARGET, "shutting down on a request over the admin API; a signal exits immediately");
+                tracing::info!(target: log_target::CLI, "shutting down on a request over the admin API; a signal exits immediately");
             }
         }
         supervisor.stopping();

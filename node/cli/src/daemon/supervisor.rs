@@ -12,7 +12,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
 
-const LOG_TARGET: &str = "node::cli::supervisor";
+use crate::log_target;
 
 /// The interval at which a starting or stopping node extends its timeout.
 const PERIOD: Duration = Duration::from_secs(5);
@@ -68,7 +68,7 @@ impl Supervisor {
                 tasks.spawn_on(notifier.run(), &runtimes.admin);
             }
             Some(Err(error)) => tracing::warn!(
-                target: LOG_TARGET,
+                target: log_target::CLI,
                 %error,
                 "cannot connect to {CHANNEL}: the supervisor receives no notifications"
             ),
@@ -193,7 +193,7 @@ impl Notifier {
 
     async fn notify(&self, reports: &[Report<'_>]) {
         if let Err(error) = self.connection.send(reports).await {
-            tracing::warn!(target: LOG_TARGET, %error, "cannot write to {CHANNEL}");
+            tracing::warn!(target: log_target::CLI, %error, "cannot write to {CHANNEL}");
         }
     }
 }

@@ -20,13 +20,12 @@ use rand::Rng as _;
 use tokio::net::TcpStream;
 use tower_http::services::ServeDir;
 
+use crate::log_target;
 use crate::process::logging::{init_log, report_dropped};
 use crate::process::runtime::block_on;
 use crate::terminal::error::CliError;
 use crate::terminal::print::print;
 use crate::terminal::program;
-
-const LOG_TARGET: &str = "node::cli::demo";
 
 /// The time limit for the connection of the agent.
 const CONNECT_DEADLINE: Duration = Duration::from_secs(15);
@@ -401,7 +400,7 @@ fn serve_files(
     let router = Router::new().fallback_service(ServeDir::new(dir));
     let server = tokio::spawn(async move {
         if let Err(error) = axum::serve(listener, router).await {
-            tracing::error!(target: LOG_TARGET, %error, "the file server has ended");
+            tracing::error!(target: log_target::CLI, %error, "the file server has ended");
         }
     });
     Ok((address, server))

@@ -4,10 +4,9 @@ use mesh_config::LogConfig;
 use mesh_io::escape;
 use mesh_log::{self, Log, LogError};
 
+use crate::log_target;
 use crate::terminal::error::CliError;
 use crate::terminal::output;
-
-const LOG_TARGET: &str = "node::cli::run";
 
 /// Starts logging to the current output.
 ///
@@ -36,5 +35,5 @@ pub(crate) fn report_dropped(lines: u64) {
     } else {
         "standard error was not read"
     };
-    tracing::warn!(target: LOG_TARGET, lines, "lines of the log were dropped here: {cause}");
+    tracing::warn!(target: log_target::CLI, lines, "lines of the log were dropped here: {cause}");
 }

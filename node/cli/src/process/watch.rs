@@ -25,8 +25,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use self::events::Watcher;
-
-const LOG_TARGET: &str = "node::cli::watch";
+use crate::log_target;
 
 /// The time without a change after which a file is settled: a certificate and its key are written one after the
 /// other. Also the shortest time between two scans.
@@ -325,7 +324,7 @@ impl FileWatch {
         match scan {
             Ok(scan) => self.record_scan(scan),
             Err(error) => {
-                tracing::error!(target: LOG_TARGET, %error, "examining the files of the config failed");
+                tracing::error!(target: log_target::CLI, %error, "examining the files of the config failed");
                 self.latest.started = Instant::now();
             }
         }

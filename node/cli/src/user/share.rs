@@ -28,13 +28,12 @@ use tokio::time::Instant;
 use self::instance::InstanceLock;
 use self::server::SharedServer;
 use super::forward::output::{Output, Printer};
+use crate::log_target;
 use crate::process::logging::{init_log, report_dropped};
 use crate::process::runtime::{Signals, block_on_with_grace};
 use crate::process::sources::variables;
 use crate::terminal::error::CliError;
 use crate::terminal::program::{self, PROGRAM};
-
-const LOG_TARGET: &str = "node::cli::share";
 
 /// The most events that wait to be printed.
 const EVENTS_MAX: usize = 1024;
@@ -90,7 +89,7 @@ pub(crate) fn run(args: &ShareArgs) -> Result<(), CliError> {
     let _flush = crate::terminal::output::start(report_dropped)?;
     init_log(&config.common.log)?;
     for warning in &loaded.warnings {
-        tracing::warn!(target: LOG_TARGET, "{warning}");
+        tracing::warn!(target: log_target::CLI, "{warning}");
     }
     let host = args.shared.tls_host(args.target_host.as_ref());
     let tls = args

@@ -11,7 +11,7 @@ use mesh_link::quic::state_dir;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-const LOG_TARGET: &str = "node::proxy::ingress::acme::files";
+use crate::log_target;
 
 /// The most entries that are read from a directory.
 const LISTED_MAX: usize = 100_000;
@@ -55,7 +55,7 @@ impl StateFiles {
             self.unsaved.insert(path, content);
         }
         if let (Some(error), None) = (&failure, &self.error) {
-            tracing::warn!(target: LOG_TARGET, %error, "cannot store the state of ACME: a restart would order the certificates again");
+            tracing::warn!(target: log_target::ACME, %error, "cannot store the state of ACME: a restart would order the certificates again");
         }
         self.error = failure;
     }
@@ -75,7 +75,7 @@ async fn read<T: DeserializeOwned>(path: &Path) -> Option<T> {
         Err(error) if error.kind() == ErrorKind::NotFound => return None,
         Err(error) => error.to_string(),
     };
-    tracing::warn!(target: LOG_TARGET, path = %path.display(), %error, "ignoring a file of ACME");
+    tracing::warn!(target: log_target::ACME, path = %path.display(), %error, "ignoring a file of ACME");
     None
 }
 
@@ -91,7 +91,7 @@ pub(super) async fn list(path: &Path) -> Option<Vec<String>> {
         Ok(names) => Some(names),
         Err(error) if error.kind() == ErrorKind::NotFound => Some(Vec::new()),
         Err(error) => {
-            tracing::warn!(target: LOG_TARGET, path = %path.display(), %error, "ignoring a file of ACME");
+            tracing::warn!(target: log_target::ACME, path = %path.display(), %error, "ignoring a file of ACME");
             None
         }
     }

@@ -30,8 +30,7 @@ use super::renewal::RenewalEndpoint;
 use super::schedule::{self, AcmeTask, AuthorityPauses, Demand, NameState};
 use super::state::{AccountFile, SiteCertificate};
 use super::{AcmeContext, WantedCertificates, demand, peers};
-
-pub(super) const LOG_TARGET: &str = "node::proxy::ingress::acme::manager";
+use crate::log_target;
 
 /// The longest time between two readings of the wall clock, which can jump, and between attempts to write a file.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
@@ -199,7 +198,7 @@ impl OrderManager {
             match SiteCertificate::parse(file, name) {
                 Ok(parsed) => known.certificate = Some(parsed),
                 Err(error) => {
-                    tracing::warn!(target: LOG_TARGET, path = %certificate.display(), %error, "ignoring a file of ACME");
+                    tracing::warn!(target: log_target::ACME, path = %certificate.display(), %error, "ignoring a file of ACME");
                 }
             }
         }
@@ -296,9 +295,9 @@ impl OrderManager {
         authority.pauses.record_query(answer.as_ref().err(), now);
         let renew_at = format_utc(renewal.renew_at().max(now));
         if let Err(error) = answer {
-            tracing::info!(target: LOG_TARGET, site = %name, %error, %renew_at, "cannot get the renewal information of ACME");
+            tracing::info!(target: log_target::ACME, site = %name, %error, %renew_at, "cannot get the renewal information of ACME");
         } else if renewal.renew_at() != before {
-            tracing::info!(target: LOG_TARGET, site = %name, %renew_at, "the ACME authority suggested a time for the renewal");
+            tracing::info!(target: log_target::ACME, site = %name, %renew_at, "the ACME authority suggested a time for the renewal");
         }
     }
 

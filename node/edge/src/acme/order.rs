@@ -13,9 +13,9 @@ use tokio::time::Instant;
 
 use super::failure::{AcmeFailure, AcmeFailureKind, AttemptStage};
 use super::https::DirectoryClient;
-use super::manager::LOG_TARGET;
 use super::state::{CertificateFile, OrderFile, SiteCertificate, StoredAccount};
 use super::{Acme, Challenge, choice};
+use crate::log_target;
 
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(300);
 
@@ -55,7 +55,7 @@ impl OrderAttempt {
         let phase = Box::pin(async {
             let mut order = match self.open().await {
                 Err(failure) if self.needs_new_account(&failure) => {
-                    tracing::warn!(target: LOG_TARGET, error = %failure, "replacing the ACME account, which the authority refuses");
+                    tracing::warn!(target: log_target::ACME, error = %failure, "replacing the ACME account, which the authority refuses");
                     self.account = None;
                     self.open().await?
                 }

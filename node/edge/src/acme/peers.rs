@@ -14,8 +14,7 @@ use mesh_proxy::edge::PeerLink;
 use super::offers::{ORDERS_NEW_NAME, RETRIES_EARLY};
 use super::quota::ON_DEMAND_NAMES_MAX;
 use super::{AcmeContext, WantedCertificates, turns};
-
-const LOG_TARGET: &str = "node::proxy::ingress::acme::peers";
+use crate::log_target;
 
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -127,7 +126,7 @@ pub(super) fn receive(
         }
         Ok(_) => {}
         Err(error) => {
-            tracing::warn!(target: LOG_TARGET, site = %name, %peer, %error, "rejected the ACME certificate of a peer");
+            tracing::warn!(target: log_target::ACME, site = %name, %peer, %error, "rejected the ACME certificate of a peer");
         }
     }
 }

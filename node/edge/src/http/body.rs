@@ -16,8 +16,7 @@ use mesh_link::quic::StreamError;
 use super::access::AccessLogEntry;
 use super::forwarded;
 use super::login::IdentityHeaders;
-
-const LOG_TARGET: &str = "node::proxy::ingress::http::body";
+use crate::log_target;
 
 /// The longest body that [`UserBody::measure`] finds the length of.
 const MEASURED_BYTES_MAX: usize = 64 << 10;
@@ -227,7 +226,7 @@ impl Body for ResponseBody {
                 // If no stream broke, the target itself has ended its response too early.
                 let cause = StreamError::find_in(error).map_or("target", StreamError::cause);
                 this.access.cut(cause);
-                tracing::debug!(target: LOG_TARGET, %error, cause, "a response from the target failed");
+                tracing::debug!(target: log_target::INGRESS, %error, cause, "a response from the target failed");
             }
         }
         Poll::Ready(frame)

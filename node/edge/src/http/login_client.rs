@@ -24,8 +24,7 @@ use tokio_util::sync::CancellationToken;
 use super::login::LoginQuery;
 use super::respond::ErrorResponse;
 use super::target_tls;
-
-const LOG_TARGET: &str = "node::proxy::ingress::http::login_client";
+use crate::log_target;
 
 /// The time for a whole answer, including the wait for a connection.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -97,7 +96,7 @@ impl LoginClient {
         if warnings.should_report(()) {
             let service = url.authority().map(|authority| authority.as_str());
             tracing::warn!(
-                target: LOG_TARGET,
+                target: log_target::INGRESS,
                 service,
                 error,
                 "the login service failed, so requests get 503; check the service and auth.forward_auth"

@@ -9,7 +9,7 @@ use mesh_proxy::edge::Ingress;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-const LOG_TARGET: &str = "node::proxy::ingress::http";
+use crate::log_target;
 
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -37,7 +37,7 @@ impl ResetLog {
             }
             Malformed::Undecodable => {
                 tracing::warn!(
-                    target: LOG_TARGET,
+                    target: log_target::INGRESS,
                     listen = %ingress.address,
                     ?peer,
                     reason = part.as_str(),
@@ -49,7 +49,7 @@ impl ResetLog {
             }
         };
         tracing::info!(
-            target: LOG_TARGET,
+            target: log_target::INGRESS,
             listen = %ingress.address,
             ?peer,
             reason = part.as_str(),

@@ -13,8 +13,7 @@ use mesh_proxy::edge::{AcceptedRequest, Stream, WebSocketServer};
 
 use super::access::AccessLogEntry;
 use super::upstream::Transport;
-
-const LOG_TARGET: &str = "node::proxy::ingress::http::upgrade";
+use crate::log_target;
 
 /// What follows HTTP on a connection.
 #[derive(Debug)]
@@ -57,7 +56,7 @@ impl Upgrade {
                 if let Some(broken) = StreamError::find_in(&error) {
                     self.access.cut(broken.cause());
                 }
-                tracing::debug!(target: LOG_TARGET, %error, "an upgraded connection failed");
+                tracing::debug!(target: log_target::INGRESS, %error, "an upgraded connection failed");
             }
         }
     }

@@ -47,8 +47,7 @@ use super::body::{RequestBody, UserBody};
 use super::limits::response_timeout;
 use super::pool::{KeptCounts, Pool, PoolKey, PoolLimits, SURPLUS_IDLE_MAX};
 use super::route::Route;
-
-const LOG_TARGET: &str = "node::proxy::ingress::http::upstream";
+use crate::log_target;
 
 /// The interval at which idle connections are checked, if there are any.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
@@ -360,7 +359,7 @@ impl Upstream {
         });
 
         for (agent, connections) in evicted {
-            tracing::debug!(target: LOG_TARGET, %agent, connections, "closed the idle connections through an agent");
+            tracing::debug!(target: log_target::INGRESS, %agent, connections, "closed the idle connections through an agent");
         }
     }
 

@@ -35,6 +35,7 @@ mod target_macro;
 mod agent;
 mod intercepts;
 mod kubernetes;
+mod log_target;
 mod remedy;
 pub mod tap;
 #[cfg_attr(not(unix), path = "workload/unsupported.rs")]

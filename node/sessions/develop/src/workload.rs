@@ -56,6 +56,7 @@ use super::DevelopContext;
 use super::intercepts::ReverseConnection;
 use super::kubernetes::{self, DiscoveredWorkload};
 use super::remedy::Remedy;
+use crate::log_target;
 
 /// The longest time for one request and its response.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(300);
@@ -154,7 +155,7 @@ async fn serve_request(
         }
         Ok(None) => return close(socket, forwarding, REQUEST_TIMEOUT).await,
         Err(error) => {
-            tracing::debug!(target: "node::agent::workload", %error, "a request of a developer session failed");
+            tracing::debug!(target: log_target::WORKLOAD, %error, "a request of a developer session failed");
             return;
         }
     };

@@ -16,8 +16,9 @@ use tokio::time::{sleep, timeout};
 
 use super::provider::{OauthError, TOKEN_ENDPOINT};
 use super::registration::ClientKind;
-use super::{LOG_TARGET, SsoService, cache};
+use super::{SsoService, cache};
 use crate::SignerContext;
+use crate::log_target;
 
 /// The least time between two checks, however many logins fail.
 const INTERVAL_MIN: Duration = Duration::from_secs(5);
@@ -102,9 +103,9 @@ impl ClientCheck {
             agent.set_service_error(&name, errors.iter().find_map(Option::as_deref));
         }
         if let Some(error) = error {
-            tracing::warn!(target: LOG_TARGET, error, "people cannot log in");
+            tracing::warn!(target: log_target::SIGNER, error, "people cannot log in");
         } else {
-            tracing::info!(target: LOG_TARGET, key, "the client secret was accepted or replaced");
+            tracing::info!(target: log_target::SIGNER, key, "the client secret was accepted or replaced");
         }
     }
 }

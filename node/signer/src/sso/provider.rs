@@ -16,8 +16,7 @@ use serde_json::Value;
 
 use super::LoginError;
 use super::registration::{ClientKind, Registration};
-
-const LOG_TARGET: &str = "node::agent::sso";
+use crate::log_target;
 
 /// The time limit for one request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
@@ -283,7 +282,7 @@ impl Provider {
         let claims = object(response.body()).filter(|_| status.is_success());
         if claims.is_none() {
             tracing::warn!(
-                target: LOG_TARGET, url, %status,
+                target: log_target::SIGNER, url, %status,
                 "using only the claims of the ID token, because the provider's userinfo is no JSON with claims"
             );
         }

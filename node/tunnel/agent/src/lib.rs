@@ -15,6 +15,7 @@
 mod context;
 pub mod extension;
 mod identity;
+mod log_target;
 mod report;
 mod serve;
 mod start;

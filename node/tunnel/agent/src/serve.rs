@@ -58,9 +58,8 @@ pub(crate) use self::context::ServeContext;
 use self::resume::NewStream;
 use self::revocation::{Reached, flow_revoked, stream_revoked};
 use crate::extension::{Accepted, StreamServer};
+use crate::log_target;
 use crate::targets::{DialledAddress, TargetConnection};
-
-const LOG_TARGET: &str = "node::agent::session";
 
 /// The longest duration of a dial, even if its request has a later deadline.
 const DEADLINE_MAX: Duration = Duration::from_secs(300);
@@ -189,7 +188,7 @@ async fn stream(
                 biased;
                 () = stream_revoked(&context, dial, &peer) => access.note_revoked(),
                 forwarded = forward::socket(socket, TunnelStream::of(send, recv)) => if let Err(error) = forwarded {
-                    tracing::debug!(target: LOG_TARGET, %error, "a stream failed");
+                    tracing::debug!(target: log_target::AGENT, %error, "a stream failed");
                 },
             }
         }
@@ -279,7 +278,7 @@ async fn forward_relayed(target: TargetConnection, stream: TunnelStream) {
         forward::socket(target.socket, stream),
         OptionFuture::from(target.relay)
     ) {
-        tracing::debug!(target: LOG_TARGET, %error, "a stream failed");
+        tracing::debug!(target: log_target::AGENT, %error, "a stream failed");
     }
 }
 
@@ -369,7 +368,7 @@ async fn read_request(
             ),
         )),
         Ok(Err(FrameError::Wire(error))) => {
-            tracing::warn!(target: LOG_TARGET, %error, "a proxy sent a malformed request");
+            tracing::warn!(target: log_target::AGENT, %error, "a proxy sent a malformed request");
             Err(Refused::new(
                 Reason::Internal,
                 &format!("the request is malformed: {error}"),

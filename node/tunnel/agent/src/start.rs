@@ -28,12 +28,11 @@ use tokio::time::Instant;
 use crate::context::AgentContext;
 use crate::extension::{Extensions, SoleService};
 use crate::identity::{denials, renewal};
+use crate::log_target;
 use crate::report::AgentReporter;
 use crate::serve::embedded::{ListenError, Listener};
 use crate::serve::health;
 use crate::serve::service_listener::ServiceListeners;
-
-const LOG_TARGET: &str = "node::agent";
 
 /// An error when an agent starts. Nothing continues to run.
 #[derive(Debug, thiserror::Error)]
@@ -164,7 +163,7 @@ impl Agent {
         };
         pool_task.spawn_on(maintain, &first);
         tracing::info!(
-            target: LOG_TARGET,
+            target: log_target::AGENT,
             agent = %context.pool.name, cluster = %context.pool.cluster,
             proxies = context.config().proxies.join(","), "agent started"
         );
@@ -233,7 +232,7 @@ impl Agent {
             .unwrap_or(self.context.config().common.drain_deadline);
         let since = *self.context.leaving_since.get_or_init(Instant::now);
         let until = since + deadline;
-        tracing::info!(target: LOG_TARGET, ?deadline, "leaving");
+        tracing::info!(target: log_target::AGENT, ?deadline, "leaving");
         let until_unix = pool.clock.unix_seconds() + deadline.as_secs();
         pool.node_metrics.set_draining(until_unix);
         let leave = Leave {
@@ -267,7 +266,7 @@ impl Agent {
             pool.node_metrics.set_drain_deadline_passed();
             pool.node_metrics.cut_at_drain_deadline.inc_by(streams_cut);
             tracing::warn!(
-                target: LOG_TARGET,
+                target: log_target::AGENT,
                 streams_cut,
                 "the drain deadline has passed: streams that were still open are cut; raise agent.drain_deadline to give them more time"
             );
@@ -279,7 +278,7 @@ impl Agent {
         }
         self.context.serve.resumable.join().await;
         self.background.shutdown(Duration::ZERO).await;
-        tracing::info!(target: LOG_TARGET, streams_cut, "left");
+        tracing::info!(target: log_target::AGENT, streams_cut, "left");
         streams_cut
     }
 }

@@ -25,7 +25,8 @@ use mesh_proto::wire::{MemberState, Members};
 use parking_lot::Mutex;
 use rand::RngExt as _;
 
-use super::{LOG_TARGET, PoolContext, connect};
+use super::{PoolContext, connect};
+use crate::log_target;
 
 const PROBLEM: AgentProblem = AgentProblem::ProxyAddresses;
 
@@ -192,7 +193,7 @@ async fn check_until_reached(context: &PoolContext, grace: Duration) -> NodeName
         };
 
         if !context.problems.kinds().contains(PROBLEM) {
-            tracing::warn!(target: LOG_TARGET, error, "no address in agent.proxies works; correct that before the next start");
+            tracing::warn!(target: log_target::POOL, error, "no address in agent.proxies works; correct that before the next start");
         }
         let what = format!(
             "no address in agent.proxies works, so the agent may not connect after its next start: {error}"

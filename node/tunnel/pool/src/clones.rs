@@ -11,8 +11,7 @@ use mesh_link::observe::problems::listed;
 use mesh_proto::name::NodeName;
 use parking_lot::Mutex;
 
-/// The target that operators name in `log.level`.
-const LOG_TARGET: &str = "node::agent::session";
+use crate::log_target;
 
 const REMEDY: &str = "two machines share one identity, or a former process still runs: issue each its own certificate, or stop one";
 
@@ -28,9 +27,9 @@ impl CloneReport {
             return;
         }
         if let Some((own, others)) = addresses.split_first() {
-            tracing::warn!(target: LOG_TARGET, %proxy, %own, others = listed(others), remedy = REMEDY, "another process has this agent's identity, and may get its traffic");
+            tracing::warn!(target: log_target::POOL, %proxy, %own, others = listed(others), remedy = REMEDY, "another process has this agent's identity, and may get its traffic");
         } else {
-            tracing::info!(target: LOG_TARGET, %proxy, "no other process has this agent's identity any more");
+            tracing::info!(target: log_target::POOL, %proxy, "no other process has this agent's identity any more");
         }
     }
 

@@ -43,6 +43,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use self::addresses::resolve_new;
 use super::{PoolContext, PoolOwner};
+use crate::log_target;
 
 /// The longest duration of one attempt, in multiples of `quic.handshake_timeout`, so that a proxy with many
 /// unresponsive addresses does not delay the attempts to connect to other proxies.
@@ -408,7 +409,7 @@ impl<'a> PendingProxyConnection<'a> {
 
     /// Ends the connection to a proxy that is not wanted. It ends as a probe, so that the proxy logs no warning.
     async fn decline(self, proxy: &NodeName) -> FailedAttempt {
-        tracing::trace!(target: "node::agent::pool", %proxy, remote = %self.connector.remote, "declining a proxy that the attempt is not looking for");
+        tracing::trace!(target: log_target::POOL, %proxy, remote = %self.connector.remote, "declining a proxy that the attempt is not looking for");
         let unwanted_at = Some(self.connector.remote.authority.clone());
         let _ = self.probe().await;
         let message = format!("reached {proxy} while looking for another proxy");

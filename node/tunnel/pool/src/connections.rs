@@ -24,6 +24,7 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::clones::CloneReport;
 use super::leave::Leave;
+use crate::log_target;
 
 /// All connections on which the proxy's hello has arrived.
 ///
@@ -230,7 +231,7 @@ impl ProxyConnectionHandle {
     /// has presented on another connection.
     pub(super) fn enforce_denial(&self, config: &AgentSpec) {
         if let Err(why) = denied::check_with_successor(config, &self.quic) {
-            tracing::warn!(target: "node::agent::connections", remote = %self.quic.remote_address(), why, "ending a connection to a proxy");
+            tracing::warn!(target: log_target::POOL, remote = %self.quic.remote_address(), why, "ending a connection to a proxy");
             self.quic
                 .close(CloseCode::Untrusted.code().into(), why.as_bytes());
         }

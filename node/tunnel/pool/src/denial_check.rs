@@ -13,7 +13,8 @@ use rand::RngExt as _;
 use rand::seq::SliceRandom as _;
 use tokio::time::sleep;
 
-use super::{LOG_TARGET, PoolContext, connect};
+use super::{PoolContext, connect};
+use crate::log_target;
 
 /// The time after the first connection in which the pool usually reaches a second proxy.
 const START_DELAY: Duration = Duration::from_secs(10);
@@ -100,7 +101,7 @@ async fn check(context: &PoolContext, addresses: Addresses) {
         match connect::exchange_denials(context, remote.clone(), only.as_ref()).await {
             Ok(()) => return,
             Err(failed) => {
-                tracing::debug!(target: LOG_TARGET, cluster = %context.cluster, %remote, "cannot compare the deny list with another proxy: {}", failed.message);
+                tracing::debug!(target: log_target::POOL, cluster = %context.cluster, %remote, "cannot compare the deny list with another proxy: {}", failed.message);
             }
         }
     }

@@ -21,6 +21,7 @@ use tokio::time::Instant;
 
 use super::PoolContext;
 use super::connections::ProxyConnectionHandle;
+use crate::log_target;
 
 /// The default of [`Dialer::deadline`]. The proxy's `dial_deadline` also applies.
 const DEADLINE: Duration = Duration::from_secs(10);
@@ -107,7 +108,7 @@ impl Dialer {
             Err(DialerError::NotConnected) => crate::metrics::NOT_CONNECTED,
         });
         if let Err(error) = &result {
-            tracing::debug!(target: "node::agent::dialer", agent = %self.agent, %error, "a dial of this agent failed");
+            tracing::debug!(target: log_target::POOL, agent = %self.agent, %error, "a dial of this agent failed");
         }
         result
     }
@@ -151,7 +152,7 @@ impl Dialer {
             // A draining or overloaded proxy has attempted nothing. A lost dial can be repeated too, because no payload
             // is sent before the answer.
             let may_retry = reason.may_try_elsewhere() || reason == Reason::Lost;
-            tracing::trace!(target: "node::agent::pool", agent = %self.agent, %proxy, %reason, may_retry, "a dial of this agent failed on one connection");
+            tracing::trace!(target: log_target::POOL, agent = %self.agent, %proxy, %reason, may_retry, "a dial of this agent failed on one connection");
             if !may_retry || Instant::now() >= until {
                 break;
             }

@@ -31,9 +31,8 @@ use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 use super::failures::{FailureKind, Failures, LogDecision};
+use crate::log_target;
 use crate::metrics::AgentMetrics;
-
-const LOG_TARGET: &str = "node::agent::pool";
 
 /// The number of stale lists of members on one connection at which a warning is logged. A list is stale if it names an
 /// earlier start or rollout (*generation*) of a proxy than the agent knows. A single one is normal, because any proxy
@@ -226,7 +225,7 @@ impl PoolState {
             LogDecision::Repeated => false,
             LogDecision::TooMany => {
                 tracing::warn!(
-                    target: LOG_TARGET,
+                    target: log_target::POOL,
                     "too many proxies and addresses fail; further ones are logged at level debug"
                 );
                 false
@@ -289,7 +288,7 @@ impl Drop for Lease {
     fn drop(&mut self) {
         let id = self.id;
         let connected = self.connected;
-        tracing::trace!(target: LOG_TARGET, lease = id.get(), was_connected = connected, "returning a lease");
+        tracing::trace!(target: log_target::POOL, lease = id.get(), was_connected = connected, "returning a lease");
         self.state.lock().against_rebalancing.remove(&id);
         self.state.step(|pool, now, jitter| {
             if connected {
@@ -328,7 +327,7 @@ impl Lease {
             }
             verdict
         });
-        tracing::trace!(target: LOG_TARGET, lease = id.get(), proxy = %hello.name, epoch = hello.epoch, group = %hello.group, generation = %hello.generation, ?verdict, "decided whether to keep a connection");
+        tracing::trace!(target: log_target::POOL, lease = id.get(), proxy = %hello.name, epoch = hello.epoch, group = %hello.group, generation = %hello.generation, ?verdict, "decided whether to keep a connection");
         self.connected = verdict == Verdict::Keep;
         verdict
     }
@@ -367,7 +366,7 @@ impl Lease {
             ignored
         });
 
-        tracing::trace!(target: LOG_TARGET, lease = self.id.get(), %proxy, connection_count = ?count, ?spread, ?rtt, "applied a list of members");
+        tracing::trace!(target: log_target::POOL, lease = self.id.get(), %proxy, connection_count = ?count, ?spread, ?rtt, "applied a list of members");
         metrics.ignored(&ignored);
         for (why, count) in ignored.iter() {
             if why == Ignored::Stale {
@@ -379,7 +378,7 @@ impl Lease {
             let kind = FailureKind::IgnoredMembers(why);
             if self.state.should_warn(proxy.as_str(), kind, String::new()) {
                 tracing::warn!(
-                    target: LOG_TARGET,
+                    target: log_target::POOL,
                     %proxy, reason = why.as_str(), count,
                     "ignoring some of the members that a proxy reported: {}", explain(why)
                 );
@@ -401,7 +400,7 @@ impl Lease {
 
     /// Reports whether the connection is [silent](mesh_proto::silence). The pool replaces a silent one like a lost one.
     pub(super) fn set_silent(&self, is_silent: bool) {
-        tracing::trace!(target: LOG_TARGET, lease = self.id.get(), is_silent, "reporting whether a connection is silent");
+        tracing::trace!(target: log_target::POOL, lease = self.id.get(), is_silent, "reporting whether a connection is silent");
         self.state.step(|pool, now, jitter| {
             if is_silent {
                 pool.silent(now, self.id, jitter);
@@ -417,7 +416,7 @@ impl Lease {
     pub(super) fn reset_by_proxy(&self) {
         let state = &self.state;
         for attempt in state.step(|pool, now, jitter| pool.reset_by_proxy(now, self.id, jitter)) {
-            tracing::trace!(target: LOG_TARGET, lease = attempt.get(), reset_lease = self.id.get(), "abandoning an attempt, because a proxy has restarted");
+            tracing::trace!(target: log_target::POOL, lease = attempt.get(), reset_lease = self.id.get(), "abandoning an attempt, because a proxy has restarted");
             // An attempt ends on any release, so the reason does not matter.
             state.release(attempt, ReleaseReason::Surplus);
         }
@@ -425,7 +424,7 @@ impl Lease {
 
     /// Reports to the pool that the proxy will stop `within` this time.
     pub(super) fn draining(&self, within: Duration) {
-        tracing::trace!(target: LOG_TARGET, lease = self.id.get(), ?within, "reporting that a proxy is draining");
+        tracing::trace!(target: log_target::POOL, lease = self.id.get(), ?within, "reporting that a proxy is draining");
         self.state
             .step(|pool, now, jitter| pool.draining(now, self.id, within, jitter));
     }

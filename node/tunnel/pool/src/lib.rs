@@ -51,6 +51,7 @@ mod failures;
 pub mod foreign;
 mod lease;
 pub mod leave;
+mod log_target;
 pub mod metrics;
 mod owner;
 mod probe;
@@ -82,8 +83,6 @@ use crate::metrics::ConnectResult;
 const PRIVATE_PROXY_ADVICE: &str = "; if agents reach this proxy only through a load balancer, \
     give it quic.peer_advertise in place of quic.advertise, and a quic.listen on 0.0.0.0";
 
-const LOG_TARGET: &str = "node::agent::pool";
-
 /// Maintains the connections until the agent has left its proxies, or [`PoolContext::cut`] is cancelled at the deadline
 /// of a shutdown.
 ///
@@ -110,13 +109,13 @@ pub async fn run(context: Arc<PoolContext>, owner: Arc<dyn PoolOwner>, shards: V
         pool.update_metrics(&context.metrics);
 
         if let Some(due) = due_probe {
-            tracing::trace!(target: LOG_TARGET, cluster = %context.cluster, proxy = %due.proxy, addresses = ?due.addresses, fallback = ?due.fallback, "probing a proxy");
+            tracing::trace!(target: log_target::POOL, cluster = %context.cluster, proxy = %due.proxy, addresses = ?due.addresses, fallback = ?due.fallback, "probing a proxy");
             tasks.spawn(probe::run(context.clone(), due));
         }
         for action in actions {
             match action {
                 Action::Connect { lease, whom } => {
-                    tracing::trace!(target: LOG_TARGET, cluster = %context.cluster, lease = lease.get(), destination = ?whom, "dialling a proxy");
+                    tracing::trace!(target: log_target::POOL, cluster = %context.cluster, lease = lease.get(), destination = ?whom, "dialling a proxy");
                     let task =
                         connect_and_serve(context.clone(), owner.clone(), pool.lease(lease), whom);
                     match shards.next() {
@@ -125,7 +124,7 @@ pub async fn run(context: Arc<PoolContext>, owner: Arc<dyn PoolOwner>, shards: V
                     }
                 }
                 Action::LetGo { lease, why } => {
-                    tracing::trace!(target: LOG_TARGET, cluster = %context.cluster, lease = lease.get(), why = why.as_str(), "releasing a lease");
+                    tracing::trace!(target: log_target::POOL, cluster = %context.cluster, lease = lease.get(), why = why.as_str(), "releasing a lease");
                     pool.release(lease, why);
                 }
             }
@@ -192,7 +191,7 @@ async fn connect_and_serve(
                 .map(|address| (address, AddressUse::Remembered)),
         );
     }
-    tracing::trace!(target: LOG_TARGET, cluster = %context.cluster, address, ?addresses, "chose the addresses of an attempt");
+    tracing::trace!(target: log_target::POOL, cluster = %context.cluster, address, ?addresses, "chose the addresses of an attempt");
 
     let mut leaving = context.leaving.subscribe();
     let mut release = lease.release.clone();
@@ -224,15 +223,14 @@ async fn connect_and_serve(
         Ok(connected) => match lease.connected(&connected.hello) {
             Verdict::Keep => {
                 announce(&context, &connected);
-                let span =
-                    tracing::info_span!(target: LOG_TARGET, "conn", proxy = %connected.hello.name);
+                let span = tracing::info_span!(target: log_target::POOL, "conn", proxy = %connected.hello.name);
                 proxy_connection::run(&context, &owner, connected, lease, &address, addresses)
                     .instrument(span)
                     .await;
             }
             Verdict::Duplicate => {
                 context.metrics.connect(ConnectResult::Duplicate);
-                tracing::debug!(target: LOG_TARGET, address, proxy = %connected.hello.name, "reached a proxy that is connected already");
+                tracing::debug!(target: log_target::POOL, address, proxy = %connected.hello.name, "reached a proxy that is connected already");
                 close(
                     &connected.outgoing.endpoint,
                     CloseCode::Superseded,
@@ -246,7 +244,7 @@ async fn connect_and_serve(
         // A proxy has answered, but `accepts` has rejected it. That is no failure of the address.
         Err(failed) if failed.unwanted_at.is_some() => {
             context.metrics.connect(ConnectResult::Duplicate);
-            tracing::debug!(target: LOG_TARGET, address, "{}", failed.message);
+            tracing::debug!(target: log_target::POOL, address, "{}", failed.message);
         }
         Err(failed) => {
             if proxy.is_none() {
@@ -265,9 +263,9 @@ async fn connect_and_serve(
                 } else {
                     error
                 };
-                tracing::warn!(target: LOG_TARGET, %cluster, address, "cannot connect to a proxy; retrying: {error}");
+                tracing::warn!(target: log_target::POOL, %cluster, address, "cannot connect to a proxy; retrying: {error}");
             } else {
-                tracing::debug!(target: LOG_TARGET, %cluster, address, "cannot connect to a proxy: {error}");
+                tracing::debug!(target: log_target::POOL, %cluster, address, "cannot connect to a proxy: {error}");
             }
         }
     }
@@ -280,7 +278,7 @@ fn announce(context: &PoolContext, connected: &NewProxyConnection) {
     let remote = connection.remote_address();
     context.metrics.connect(ConnectResult::Ok);
     tracing::info!(
-        target: LOG_TARGET,
+        target: log_target::POOL,
         cluster = %hello.cluster, proxy = %hello.name, group = %hello.group, generation = %hello.generation,
         epoch = hello.epoch, %remote, version = hello.version, transport = connection.transport().as_str(),
         "connected to a proxy"

@@ -11,8 +11,7 @@ use mesh_proto::name::NodeName;
 use mesh_proto::pool::{Probe, RoundTrips};
 
 use super::{PoolContext, connect};
-
-const LOG_TARGET: &str = "node::agent::pool";
+use crate::log_target;
 
 /// Reports the result to the state machine when it is dropped, also after a panic or a cancellation. The state machine
 /// starts no further probe before that.
@@ -59,10 +58,10 @@ pub(super) async fn run(context: Arc<PoolContext>, probe: Probe) {
 
     match &result {
         Ok((proxy, measured)) => {
-            tracing::debug!(target: LOG_TARGET, %proxy, rtt = ?measured.own, "measured the distance to a proxy");
+            tracing::debug!(target: log_target::POOL, %proxy, rtt = ?measured.own, "measured the distance to a proxy");
         }
         Err(failed) => {
-            tracing::debug!(target: LOG_TARGET, %proxy, "cannot measure the distance to a proxy: {}", failed.message);
+            tracing::debug!(target: log_target::POOL, %proxy, "cannot measure the distance to a proxy: {}", failed.message);
         }
     }
     running.result = result.ok();

@@ -51,10 +51,8 @@ use super::lease::Lease;
 use super::leave::Leave;
 use super::replacement::{Replacement, Successor};
 use super::{IncomingStream, OwnerChanges, PoolContext, PoolOwner};
+use crate::log_target;
 use crate::metrics::disconnect::DisconnectReason;
-
-/// The target that operators name in `log.level`.
-const LOG_TARGET: &str = "node::agent::session";
 
 /// The age at which a connection clears the recorded failures of its proxy, so that the next one is a warning again.
 const SETTLED_AFTER: Duration = Duration::from_secs(60);
@@ -358,7 +356,7 @@ impl ProxyConnection<'_> {
         if let Some(lease) = self.lease {
             lease.draining(Duration::from_millis(draining.deadline_ms));
         }
-        tracing::info!(target: LOG_TARGET, %proxy, deadline_ms = draining.deadline_ms, "the proxy is about to leave");
+        tracing::info!(target: log_target::POOL, %proxy, deadline_ms = draining.deadline_ms, "the proxy is about to leave");
     }
 
     /// Serves a stream that the proxy has opened.
@@ -395,7 +393,7 @@ impl ProxyConnection<'_> {
             return;
         };
         if is_silent {
-            tracing::info!(target: LOG_TARGET, %proxy, "the proxy does not answer; looking for another path");
+            tracing::info!(target: log_target::POOL, %proxy, "the proxy does not answer; looking for another path");
             context.transports.flow_silent(
                 &self.handle.quic,
                 self.handle.since,
@@ -413,7 +411,7 @@ impl ProxyConnection<'_> {
             context.state.set_urgent(context.transports.is_urgent());
             return lease.reset_by_proxy();
         } else {
-            tracing::info!(target: LOG_TARGET, %proxy, "the proxy answers again");
+            tracing::info!(target: log_target::POOL, %proxy, "the proxy answers again");
         }
         lease.set_silent(is_silent);
     }
@@ -441,7 +439,7 @@ impl ProxyConnection<'_> {
             (None, Some(why)) if self.sent_leave.is_none() => {
                 let cluster = &self.context.cluster;
                 let proxy = &self.handle.proxy;
-                tracing::info!(target: LOG_TARGET, %cluster, %proxy, why = why.as_str(), "releasing the connection to a proxy");
+                tracing::info!(target: log_target::POOL, %cluster, %proxy, why = why.as_str(), "releasing the connection to a proxy");
                 // The proxy of a surplus connection stays, so there is no reason to cut its streams.
                 if why == ReleaseReason::Surplus {
                     Leave::REPLACED
@@ -456,7 +454,7 @@ impl ProxyConnection<'_> {
             return Ok(None);
         }
 
-        tracing::trace!(target: "node::agent::pool", proxy = %self.handle.proxy, accepts_dials = leave.accepts_dials, has_deadline = leave.until.is_some(), is_replaced = self.lease.is_none(), "leaving a connection");
+        tracing::trace!(target: log_target::POOL, proxy = %self.handle.proxy, accepts_dials = leave.accepts_dials, has_deadline = leave.until.is_some(), is_replaced = self.lease.is_none(), "leaving a connection");
         self.sent_leave = Some(leave);
         self.replacement = None;
         self.handle.quic.streams.close();
@@ -503,7 +501,7 @@ impl ProxyConnection<'_> {
         if let Some(foreign) = &self.context.foreign
             && let Err(why) = foreign.verify(quic)
         {
-            tracing::warn!(target: LOG_TARGET, cluster = %foreign.cluster, remote = %quic.remote_address(), why, "ending a connection of a tunnel");
+            tracing::warn!(target: log_target::POOL, cluster = %foreign.cluster, remote = %quic.remote_address(), why, "ending a connection of a tunnel");
             quic.close(CloseCode::Untrusted.code().into(), why.as_bytes());
         }
     }
@@ -581,11 +579,11 @@ impl ProxyConnection<'_> {
         let cluster = &context.cluster;
         let proxy = &self.handle.proxy;
         if self.lease.is_none() {
-            tracing::info!(target: LOG_TARGET, %cluster, %proxy, %reason, "the replaced connection has ended");
+            tracing::info!(target: log_target::POOL, %cluster, %proxy, %reason, "the replaced connection has ended");
         } else if self.disconnect == DisconnectReason::Left {
-            tracing::info!(target: LOG_TARGET, %cluster, %proxy, %reason, "left the proxy");
+            tracing::info!(target: log_target::POOL, %cluster, %proxy, %reason, "left the proxy");
         } else if self.disconnect == DisconnectReason::ProxyLeft {
-            tracing::info!(target: LOG_TARGET, %cluster, %proxy, %reason, "the proxy has left");
+            tracing::info!(target: log_target::POOL, %cluster, %proxy, %reason, "the proxy has left");
         } else {
             let is_rejected = matches!(
                 CloseReason::of(&reason),
@@ -603,9 +601,9 @@ impl ProxyConnection<'_> {
                 self.disconnect.as_str().to_owned()
             };
             if pool.record_failure(proxy.as_str(), FailureKind::Disconnect, cause, &reason) {
-                tracing::warn!(target: LOG_TARGET, %cluster, %proxy, reason, "lost the connection to a proxy; reconnecting");
+                tracing::warn!(target: log_target::POOL, %cluster, %proxy, reason, "lost the connection to a proxy; reconnecting");
             } else {
-                tracing::debug!(target: LOG_TARGET, %cluster, %proxy, reason, "lost the connection to a proxy again");
+                tracing::debug!(target: log_target::POOL, %cluster, %proxy, reason, "lost the connection to a proxy again");
             }
         }
     }

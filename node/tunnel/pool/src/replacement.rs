@@ -26,6 +26,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use super::connect::{NewProxyConnection, connect};
 use super::lease::Lease;
 use super::{PoolContext, PoolOwner};
+use crate::log_target;
 
 /// The time that a proxy has after its hello to report the addresses of the members.
 const REPORT_WAIT: Duration = Duration::from_secs(1);
@@ -231,7 +232,7 @@ async fn connect_again(
     // Replaced connections stay open for their streams, so the number of connections to one proxy is limited.
     check_room(context.connections.of(proxy).len())?;
 
-    tracing::trace!(target: "node::agent::pool", %proxy, ?addresses, "dialling a replacement for a connection");
+    tracing::trace!(target: log_target::POOL, %proxy, ?addresses, "dialling a replacement for a connection");
     let is_return = addresses
         .iter()
         .any(|(_, usage)| *usage == AddressUse::ReturnToUdp);

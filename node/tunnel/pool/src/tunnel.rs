@@ -25,6 +25,7 @@ use super::PoolContext;
 pub use super::PoolParts;
 use super::foreign::ForeignCluster;
 use super::leave::Leave;
+use crate::log_target;
 
 /// A running pool. Dropping it cuts all streams immediately; use [`TunnelPool::leave`] to leave in order.
 #[derive(Debug)]
@@ -171,7 +172,7 @@ impl TunnelPool {
         for connection in self.context.connections.all() {
             let connection = &connection.quic;
             if let Err(why) = foreign.verify(connection) {
-                tracing::warn!(target: "node::agent::tunnel", cluster = %foreign.cluster, remote = %connection.remote_address(), why, "ending a connection of a tunnel");
+                tracing::warn!(target: log_target::POOL, cluster = %foreign.cluster, remote = %connection.remote_address(), why, "ending a connection of a tunnel");
                 connection.close(CloseCode::Untrusted.code().into(), why.as_bytes());
             }
         }

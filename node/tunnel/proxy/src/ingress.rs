@@ -53,11 +53,10 @@ use crate::context::settings::ProxySettings;
 use crate::edge::PrepareIngress;
 use crate::listen::ACCEPT_PAUSE;
 use crate::listen::websocket::WebSocketServer;
+use crate::log_target;
 use crate::router::stream::Stream;
 use crate::router::{EdgeDialer, Router};
 use crate::site_certificates::SiteCertificates;
-
-const LOG_TARGET: &str = "node::proxy::ingress";
 
 /// Why an ingress could not start.
 #[derive(Debug, thiserror::Error)]
@@ -315,7 +314,7 @@ async fn serve<S: ServeConnection>(
                 }
             }
             (_, Err(error)) => {
-                tracing::warn!(target: LOG_TARGET, listen = %ingress.name, %error, "cannot accept a connection of a user; is the limit of open files (ulimit -n) reached?");
+                tracing::warn!(target: log_target::INGRESS, listen = %ingress.name, %error, "cannot accept a connection of a user; is the limit of open files (ulimit -n) reached?");
                 tokio::select! {
                     () = &mut leaving => break,
                     () = tokio::time::sleep(ACCEPT_PAUSE) => {}

@@ -41,6 +41,7 @@ pub mod edge;
 mod health;
 mod ingress;
 mod listen;
+mod log_target;
 mod peers;
 mod report;
 mod router;
@@ -93,8 +94,6 @@ pub use self::router::{DialError, DialRequest};
 pub use self::start::reload::ProxyReload;
 pub use self::start::{ProxyAssembly, StartError};
 use self::tunnels::Tunnels;
-
-const LOG_TARGET: &str = "node::proxy";
 
 /// Time for gossip to announce that this proxy leaves.
 const LEAVE_GRACE: Duration = Duration::from_millis(20);
@@ -269,7 +268,7 @@ impl Proxy {
         let deadline = self.drain_deadline.unwrap_or(config.common.drain_deadline);
         let (drain, since) = self.drain.get_or_insert_with(|| {
             let notice = config.drain_notice.min(deadline);
-            tracing::info!(target: LOG_TARGET, ?notice, ?deadline, "draining");
+            tracing::info!(target: log_target::PROXY, ?notice, ?deadline, "draining");
             let until = self.env.clock.unix_seconds() + deadline.as_secs();
             self.env.node_metrics.set_draining(until);
             self.lifecycle
@@ -295,7 +294,7 @@ impl Proxy {
         self.env.node_metrics.set_not_draining();
         self.lifecycle.cancel_notice();
         self.membership.set_notice(false);
-        tracing::info!(target: LOG_TARGET, "cancelled the drain");
+        tracing::info!(target: log_target::PROXY, "cancelled the drain");
     }
 
     /// Drains the proxy: `/readyz` fails for `drain_notice`, then the proxy refuses new work. Open streams may
@@ -338,7 +337,7 @@ impl Proxy {
                 .cut_at_drain_deadline
                 .inc_by(streams_cut);
             tracing::warn!(
-                target: LOG_TARGET,
+                target: log_target::PROXY,
                 streams_cut,
                 "the drain deadline has passed: streams that were still open are cut; raise proxy.drain_deadline if they should have longer"
             );
@@ -362,7 +361,7 @@ impl Proxy {
         if let Some(resources) = &self.reporter.tunnels {
             resources.close().await;
         }
-        tracing::info!(target: LOG_TARGET, streams_cut, "drained");
+        tracing::info!(target: log_target::PROXY, streams_cut, "drained");
         DrainReport { streams_cut }
     }
 

@@ -90,10 +90,9 @@ use crate::context::settings::ProxySettings;
 use crate::directory::AgentDirectory;
 use crate::directory::members::SharedMembership;
 use crate::directory::peer_links::PeerLinks;
+use crate::log_target;
 use crate::router::Router;
 use crate::site_certificates::SiteCertificates;
-
-const LOG_TARGET: &str = "node::proxy::peers";
 
 /// Opens and serves the connections to peers.
 ///
@@ -137,9 +136,9 @@ impl Peers {
 
         let remote = connection.remote_address();
         if error.is_normal_close() {
-            tracing::debug!(target: LOG_TARGET, %remote, %error, "a peer disconnected");
+            tracing::debug!(target: log_target::PEERS, %remote, %error, "a peer disconnected");
         } else {
-            tracing::warn!(target: LOG_TARGET, %remote, %error, "a peer's connection ended");
+            tracing::warn!(target: log_target::PEERS, %remote, %error, "a peer's connection ended");
         }
         self.close(&connection, &error);
     }

@@ -96,8 +96,7 @@ use crate::context::settings::ProxySettings;
 use crate::directory::AgentDirectory;
 use crate::directory::members::SharedMembership;
 use crate::directory::peer_links::PeerLinks;
-
-const LOG_TARGET: &str = "node::proxy::router";
+use crate::log_target;
 
 /// Authorizes, connects and records all dials of a proxy.
 ///
@@ -365,11 +364,11 @@ impl Router {
         let destination = match self.access.admit(request, scope).await {
             Ok(destination) => destination,
             Err(refusal) => {
-                tracing::trace!(target: LOG_TARGET, trace = %request.trace.id(), agent = %request.agent, reason = %refusal.reason, "did not admit a dial");
+                tracing::trace!(target: log_target::ROUTER, trace = %request.trace.id(), agent = %request.agent, reason = %refusal.reason, "did not admit a dial");
                 return (Path::None, Err(refusal));
             }
         };
-        tracing::trace!(target: LOG_TARGET, trace = %request.trace.id(), agent = %request.agent, ?destination, ?scope, "admitted a dial");
+        tracing::trace!(target: log_target::ROUTER, trace = %request.trace.id(), agent = %request.agent, ?destination, ?scope, "admitted a dial");
 
         // Boxed, because it is rare.
         let is_restricted = request.extensions.aliases == AliasRule::Allow

@@ -57,14 +57,13 @@ use crate::ingress::{self, IngressContext, Ingresses, PreparedIngresses, Shards}
 use crate::listen::admission::Admission;
 use crate::listen::websocket::WebSocketServer;
 use crate::listen::{listen, server_config};
+use crate::log_target;
 use crate::peers::history::History;
 use crate::peers::reads::PeerReader;
 use crate::peers::snapshots::{self, Snapshots};
 use crate::report::{DiscoveryError, ProxyReporter};
 use crate::router::Router;
 use crate::tunnels::{Resources, Tunnels};
-
-const LOG_TARGET: &str = "node::proxy::start";
 
 /// A proxy could not start. Nothing keeps running.
 #[derive(Debug, thiserror::Error)]
@@ -361,7 +360,7 @@ impl Proxy {
             proxy.background.spawn(store);
         }
         tracing::info!(
-            target: LOG_TARGET,
+            target: log_target::PROXY,
             proxy = %proxy.name(), cluster = %proxy.cluster(),
             group = %config.group, generation = %config.generation, epoch,
             quic = %quic_addr, shards = parts.shards.len(), "proxy started"

@@ -26,6 +26,7 @@ mod error;
 #[cfg(feature = "etcd")]
 mod etcd;
 mod interface;
+mod log_target;
 mod redb;
 mod watched;
 

@@ -21,6 +21,7 @@ use super::{
     Clock, Entry, Event, Listing, Revision, Store, StoreError, Watch, check_key, check_put,
     whole_seconds,
 };
+use crate::log_target;
 
 mod data;
 mod file;
@@ -200,7 +201,7 @@ async fn expire_entries(engine: Arc<RedbEngine>) {
         let left = Duration::from_millis(next_expiry_ms.saturating_sub(engine.clock.now_ms()));
         if left.is_zero() {
             if let Err(error) = engine.run(|_| Ok(())).await {
-                tracing::warn!(target: "node::store::redb", path = %engine.path.display(), %error, "could not remove expired entries from the store; retrying");
+                tracing::warn!(target: log_target::STORE, path = %engine.path.display(), %error, "could not remove expired entries from the store; retrying");
                 tokio::time::sleep(EXPIRY_RETRY).await;
             }
             continue;

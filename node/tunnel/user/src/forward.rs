@@ -25,8 +25,7 @@ use super::dial::{DialError, Request};
 use super::event::Event;
 use super::refusals::RefusalThrottle;
 use super::spec::Local;
-
-const LOG_TARGET: &str = "node::user::forward";
+use crate::log_target;
 
 /// The pause after a failed accept, whose usual cause is a lack of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(200);
@@ -246,7 +245,7 @@ impl Forward {
             Ok(()) => {}
             // Not reported as a refusal, because the local program has disconnected.
             Err(DialError::Local(error)) => {
-                tracing::debug!(target: LOG_TARGET, local = self.local, %error, "the local program disconnected during the dial");
+                tracing::debug!(target: log_target::USER, local = self.local, %error, "the local program disconnected during the dial");
             }
             Err(error) => self.refused(error.reason(), &error.to_string()),
         }
@@ -262,7 +261,7 @@ impl Forward {
         );
         let stream = dial.await?;
         if let Err(error) = stream.forward(socket).await {
-            tracing::debug!(target: LOG_TARGET, local = self.local, %error, "a connection failed");
+            tracing::debug!(target: log_target::USER, local = self.local, %error, "a connection failed");
         }
         Ok(())
     }

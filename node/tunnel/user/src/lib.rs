@@ -51,6 +51,7 @@ mod dialer;
 mod event;
 pub mod forward;
 mod head_start;
+mod log_target;
 mod login_end;
 mod near;
 mod notice;

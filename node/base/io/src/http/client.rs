@@ -14,6 +14,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::executor::TrackedExecutor;
 use super::target_io::{RequestLine, TargetIo};
+use crate::log_target;
 use crate::tasks::when_woken;
 
 /// The limit of hyper's buffer for a connection, in bytes. The head of a response must fit.
@@ -57,7 +58,7 @@ where
             () = when_woken(cut.cancelled()) => return,
         };
         if let Err(error) = served {
-            tracing::debug!(target: "node::http::client", %error, "a connection to a target failed");
+            tracing::debug!(target: log_target::HTTP, %error, "a connection to a target failed");
         }
         let _ = running.send(Instant::now());
     });

@@ -9,6 +9,7 @@ use tokio_util::future::FutureExt as _;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use crate::log_target;
 use crate::net::BoxFuture;
 
 static THREADS: AtomicUsize = AtomicUsize::new(0);
@@ -89,7 +90,7 @@ impl TrackedExecutor {
                     .map(|why| (*why).to_owned())
                     .or_else(|| panic.downcast_ref::<String>().cloned());
                 tracing::error!(
-                    target: "node::http::executor",
+                    target: log_target::HTTP,
                     task = "http connection",
                     error = why.as_deref().unwrap_or("unknown"),
                     "a task panicked: this is a defect of the program, please report it with this line; the node continues"

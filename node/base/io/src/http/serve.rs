@@ -15,11 +15,9 @@ use hyper_util::service::TowerToHyperService;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
+use crate::log_target;
 use crate::net::{BoxFuture, ByteStream};
 use crate::tasks::{Tasks, or_pending};
-
-/// The target that operators name in `log.level`.
-const LOG_TARGET: &str = "node::admin::serve";
 
 /// The maximum number of concurrent connections. Further clients wait until a connection is closed.
 const CONNECTIONS_MAX: usize = 256;
@@ -62,7 +60,7 @@ where
                 .header_read_timeout(HEAD_DEADLINE);
             let result = connection(&options, &mut socket, routes, extensions, Some(stop)).await;
             if let Err(error) = result {
-                tracing::debug!(target: LOG_TARGET, %error, "a connection to an admin listener failed");
+                tracing::debug!(target: log_target::ADMIN, %error, "a connection to an admin listener failed");
             }
         });
     }

@@ -20,6 +20,7 @@ use super::error::HttpError;
 use super::executor::TrackedExecutor;
 use super::http2::Http2Server;
 use super::transparent::RelayBody;
+use crate::log_target;
 use crate::net::{BoxFuture, Socket};
 
 /// The maximum idle time of a user's connection between requests.
@@ -145,7 +146,7 @@ impl HttpServer {
                 biased;
                 served = served => Ok(served?),
                 () = stalled(&state, sends_pings) => {
-                    tracing::debug!(target: "node::http::server", "closed an HTTP/2 connection whose client neither reads nor responds");
+                    tracing::debug!(target: log_target::HTTP, "closed an HTTP/2 connection whose client neither reads nor responds");
                     Ok(())
                 }
             }

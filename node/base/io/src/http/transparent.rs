@@ -32,12 +32,11 @@ use super::hop_by_hop::list_has;
 use super::server::{HttpServer, RelayService};
 use super::upgrade::{check_connect, is_accepted, target_stream, user_socket};
 use crate::forward;
+use crate::log_target;
 use crate::net::rewound::Rewound;
 use crate::net::{BoxFuture, Socket};
 use crate::slots::ApplicationId;
 use crate::tasks::or_pending;
-
-const LOG_TARGET: &str = "node::http::transparent";
 
 /// How long connections to targets may take to close after that of the client.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -85,7 +84,7 @@ pub fn serve(
         let executor = TrackedExecutor::new(cut.clone());
         let _cut = cut.drop_guard();
         if let Err(error) = run(client, target, handler, leaving, &executor).await {
-            tracing::debug!(target: LOG_TARGET, %error, "a relayed connection failed");
+            tracing::debug!(target: log_target::HTTP, %error, "a relayed connection failed");
         }
         let _ = tokio::time::timeout(CLOSE_TIMEOUT, executor.join()).await;
     })
@@ -209,7 +208,7 @@ impl RelayedConnection {
             .await;
         let (mut head, mut body) = response
             .map_err(|error| {
-                tracing::debug!(target: LOG_TARGET, %error, "a relayed request failed");
+                tracing::debug!(target: log_target::HTTP, %error, "a relayed request failed");
                 reset_reason(&error)
             })?
             .into_parts();

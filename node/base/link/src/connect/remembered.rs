@@ -14,10 +14,9 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::{AddressUse, ConnectErrorKind, Remote};
+use crate::log_target;
 use crate::quic::state_dir::{is_unavailable, read_bounded, write_private};
 use crate::state_file::StateFileWriter;
-
-const LOG_TARGET: &str = "node::agent::pool";
 
 const FILE_NAME: &str = "proxies.json";
 
@@ -113,7 +112,7 @@ impl RememberedAddresses {
             (state.failures, state.stand_in) = (0, None);
         } else if remote.is_remembered() && state.stand_in.replace(remote.to_string()).is_none() {
             drop(state);
-            tracing::warn!(target: LOG_TARGET, %remote, "no configured address answers, connected at a remembered one: check agent.proxies");
+            tracing::warn!(target: log_target::POOL, %remote, "no configured address answers, connected at a remembered one: check agent.proxies");
         }
     }
 
@@ -132,7 +131,7 @@ impl RememberedAddresses {
         let (source, own) = (path.clone(), cluster.clone());
         let saved = disk::run_blocking(&path, move || read(&source, &own)).await.flatten().unwrap_or_else(|error| {
             if is_fault(&error) {
-                tracing::warn!(target: LOG_TARGET, path = %path.display(), %error, "cannot read the remembered addresses of proxies; the next connection replaces the file");
+                tracing::warn!(target: log_target::POOL, path = %path.display(), %error, "cannot read the remembered addresses of proxies; the next connection replaces the file");
             }
             Vec::new()
         });
@@ -155,7 +154,7 @@ impl RememberedAddresses {
         };
         let report = |error: Option<&io::Error>| {
             if let Some(error) = error.filter(|error| is_fault(error)) {
-                tracing::warn!(target: LOG_TARGET, path = %path.display(), %error, "cannot save the addresses of proxies; retrying, and a restart before that needs a configured address");
+                tracing::warn!(target: log_target::POOL, path = %path.display(), %error, "cannot save the addresses of proxies; retrying, and a restart before that needs a configured address");
             }
         };
         file.maintain(&self.added, save, report).await;

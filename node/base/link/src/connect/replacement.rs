@@ -18,10 +18,8 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::{Transports, log_return};
+use crate::log_target;
 use crate::quic::{Connection, identity};
-
-/// The target that operators name in `log.level`.
-const LOG_TARGET: &str = "node::connect::replacement";
 
 /// The most connections to one proxy, including replaced ones. At the limit, a replacement waits until one has ended.
 const CONNECTIONS_MAX: usize = 64;
@@ -121,7 +119,7 @@ pub fn log_replacement(proxy: &NodeName, connection: &Connection, reason: Replac
         ReplaceReason::ReturnToUdp => log_return(proxy, connection),
         ReplaceReason::Certificate => {
             tracing::info!(
-                target: LOG_TARGET, %proxy, remote = %connection.remote_address(),
+                target: log_target::CONNECT, %proxy, remote = %connection.remote_address(),
                 "a certificate has changed: new streams use a new connection, open streams continue on the previous one"
             );
         }
@@ -153,7 +151,7 @@ impl Transports {
         let for_udp = self.return_to_udp(proxy, || async {
             let result = attempt(ReplaceReason::ReturnToUdp).await;
             result
-                .inspect_err(|error| tracing::debug!(target: LOG_TARGET, %proxy, "cannot return to UDP: {error}"))
+                .inspect_err(|error| tracing::debug!(target: log_target::CONNECT, %proxy, "cannot return to UDP: {error}"))
                 .ok()
         });
         let for_certificate = async {
@@ -169,9 +167,9 @@ impl Transports {
                     wait = wait.max(spread());
                 }
                 if retry.attempts() == WARN_AFTER_ATTEMPTS {
-                    tracing::warn!(target: LOG_TARGET, %proxy, "cannot replace a connection after a change of a certificate; keeping it and retrying: {error}");
+                    tracing::warn!(target: log_target::CONNECT, %proxy, "cannot replace a connection after a change of a certificate; keeping it and retrying: {error}");
                 } else {
-                    tracing::debug!(target: LOG_TARGET, %proxy, "cannot replace a connection: {error}");
+                    tracing::debug!(target: log_target::CONNECT, %proxy, "cannot replace a connection: {error}");
                 }
                 let jitter = (&**self).up_to(wait / 2);
                 tokio::time::sleep(wait / 2 + jitter).await;

@@ -25,11 +25,9 @@ use tokio_util::task::TaskTracker;
 
 use super::last_addresses::LastAddresses;
 use super::{AddressUse, ConnectError, OutgoingConnection, Remote, trial};
+use crate::log_target;
 use crate::observe::metrics::{GaugeGuard, NodeMetrics};
 use crate::quic::{CloseReason, Connection, ConnectionError};
-
-/// The target that operators name in `log.level`.
-const LOG_TARGET: &str = "node::connect::transports";
 
 /// How long a name is resolved here if an HTTP proxy can resolve it too. Such networks often drop DNS queries.
 const RESOLVE_BESIDE_HTTP_PROXY: Duration = Duration::from_secs(2);
@@ -269,12 +267,12 @@ impl Transports {
         let remote = connection.remote_address();
         if is_newly_blocked && is_cut {
             tracing::warn!(
-                target: LOG_TARGET, %proxy, %remote,
+                target: log_target::CONNECT, %proxy, %remote,
                 "UDP flows stop after they begin, connected over WebSocket: allow QUIC on UDP port {} in the firewall", remote.port()
             );
         } else if is_newly_blocked {
             tracing::warn!(
-                target: LOG_TARGET,
+                target: log_target::CONNECT,
                 %proxy, %remote, next_udp_attempt = format!("{}m", (wait.as_secs() + 30) / 60),
                 "no answer over UDP, connected over WebSocket: allow outgoing UDP port {} and its replies", remote.port()
             );
@@ -338,7 +336,7 @@ impl JitterSource for &Transports {
 /// Logs that `connection` replaces one over WebSocket.
 pub(crate) fn log_return(proxy: &NodeName, connection: &Connection) {
     tracing::info!(
-        target: LOG_TARGET, %proxy, remote = %connection.remote_address(),
+        target: log_target::CONNECT, %proxy, remote = %connection.remote_address(),
         "UDP works again: new streams use UDP, open streams continue over WebSocket"
     );
 }

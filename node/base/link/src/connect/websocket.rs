@@ -29,9 +29,7 @@ use tokio::time::Instant;
 use tokio_rustls::TlsConnector;
 
 use super::{Remote, Transports, rejection};
-
-/// The target that operators name in `log.level`.
-const LOG_TARGET: &str = "node::connect::websocket";
+use crate::log_target;
 
 /// The upper bounds of the waits between attempts to replace a TCP connection.
 const RECONNECT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(2));
@@ -206,7 +204,7 @@ impl Resumption {
                     }
                 }
                 Ok(Err(error)) => {
-                    tracing::debug!(target: LOG_TARGET, proxy = %self.proxy, %error, "cannot replace a TCP connection");
+                    tracing::debug!(target: log_target::CONNECT, proxy = %self.proxy, %error, "cannot replace a TCP connection");
                 }
                 Err(_) => {}
             }

@@ -8,8 +8,9 @@ use mesh_proto::wire::denials::{DenialFrame, DenialStatus, DenialStorage};
 use mesh_proto::wire::{Answer, Open, OpenControl, Opened};
 use tokio::time::{sleep, timeout};
 
-use super::{Denials, LOG_TARGET};
+use super::Denials;
 use crate::connect::FrameStream;
+use crate::log_target;
 use crate::quic::{Connection, frames};
 
 /// The time limit of an exchange. What has arrived until then counts, so a slow link makes progress with each attempt.
@@ -179,7 +180,7 @@ impl Denials {
             };
             // During a rotation, the sender may trust a CA that this node does not. A full list is a problem of its own.
             if let Err(error) = self.state.lock().insert(record) {
-                tracing::debug!(target: LOG_TARGET, %error, "skipped a record of another node");
+                tracing::debug!(target: log_target::REVOCATION, %error, "skipped a record of another node");
             }
             // The check of a signature takes long.
             tokio::task::coop::consume_budget().await;
@@ -203,7 +204,7 @@ async fn finish(exchange: impl Future<Output = Result<(), ExchangeError>>) -> bo
     let result = timeout(EXCHANGE_TIMEOUT, exchange).await;
     let result = result.unwrap_or_else(|elapsed| Err(elapsed.into()));
     if let Err(error) = &result {
-        tracing::debug!(target: LOG_TARGET, %error, "an exchange of deny lists has failed");
+        tracing::debug!(target: log_target::REVOCATION, %error, "an exchange of deny lists has failed");
     }
     result.is_ok()
 }

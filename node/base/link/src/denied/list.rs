@@ -17,8 +17,8 @@ use mesh_proto::wire::denials::{DenialStatus, DenialStorage};
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
-use super::LOG_TARGET;
 use super::rules::{Authorities, ClusterRules, id_of};
+use crate::log_target;
 use crate::observe::problems::listed;
 
 /// How long a request waits for the disk.
@@ -412,7 +412,7 @@ impl State {
             let remaining: Vec<&DenyEntry> =
                 deleted.filter(|entry| self.is_shared(entry)).collect();
             if let Some(entries) = listed(&remaining) {
-                tracing::warn!(target: LOG_TARGET, entries, "lines were deleted from tls.deny, but the cluster's list still denies them; lift them with `mesh certs deny --remove`");
+                tracing::warn!(target: log_target::REVOCATION, entries, "lines were deleted from tls.deny, but the cluster's list still denies them; lift them with `mesh certs deny --remove`");
             }
         }
         self.local = local;

@@ -17,8 +17,9 @@ use mesh_proto::denials::{Denial, Record};
 use mesh_proto::name::Cluster;
 use serde::{Deserialize, Serialize};
 
+use super::Denials;
 use super::rules::hash;
-use super::{Denials, LOG_TARGET};
+use crate::log_target;
 use crate::quic::state_dir::{is_unavailable, write_private};
 
 /// The name of the file in a state directory, and its key in a Secret.
@@ -178,7 +179,7 @@ impl Denials {
 
     fn finish_loading(&self, path: &Path, merged: io::Result<()>) {
         if let Err(error) = merged {
-            tracing::error!(target: LOG_TARGET, path = %path.display(), %error, "cannot read the saved deny list; waiting for that of another node. To do without it, move the file away and restart");
+            tracing::error!(target: log_target::REVOCATION, path = %path.display(), %error, "cannot read the saved deny list; waiting for that of another node. To do without it, move the file away and restart");
             self.state.lock().loss = Some(format!("{}: {error}", path.display()));
             self.commit();
         }
@@ -238,9 +239,11 @@ impl Denials {
         state.has_reported = error.is_some();
         match (error, was_reported) {
             (Some(error), false) => {
-                tracing::error!(target: LOG_TARGET, error, "cannot save the deny list: it applies, but a restart would lose it");
+                tracing::error!(target: log_target::REVOCATION, error, "cannot save the deny list: it applies, but a restart would lose it");
             }
-            (None, true) => tracing::info!(target: LOG_TARGET, "the deny list is saved"),
+            (None, true) => {
+                tracing::info!(target: log_target::REVOCATION, "the deny list is saved")
+            }
             (Some(_), true) | (None, false) => {}
         }
         self.announce(&mut state);

@@ -13,6 +13,7 @@ use mesh_io::net::Socket;
 use mesh_proto::wire::EARLY_BYTES_MAX;
 use tokio::io::AsyncReadExt as _;
 
+use crate::log_target;
 use crate::quic::{StreamError, TunnelSend};
 
 /// Reads from a local socket during a dial, and buffers the bytes for further attempts. The default has no socket.
@@ -140,7 +141,7 @@ impl<'a> EarlyBytes<'a> {
             if !self.is_deferred
                 && let Err(error) = self.flush(send).await
             {
-                tracing::debug!(target: "node::proxy::router::ask", %error, "the remote node stopped reading the early bytes");
+                tracing::debug!(target: log_target::ROUTER, %error, "the remote node stopped reading the early bytes");
                 // The caller is reading the answer, and gets the reason there: a refusal, or the same error.
                 return pending().await;
             }

@@ -32,8 +32,7 @@ use tokio_util::sync::CancellationToken;
 use super::{
     Gateway, GatewayError, ProxyCredentials, TargetStream, TunnelEnds, connect_line, destination,
 };
-
-const LOG_TARGET: &str = "node::gateway::http_proxy";
+use crate::log_target;
 
 /// How long connections to targets may take to close after that of the client.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -83,14 +82,14 @@ pub(super) async fn serve<G: Gateway>(
         biased;
         never = when_woken(gateway.count_responses(&state)) => match never {},
         true = is_late => gateway.report(&GatewayError::Timeout),
-        () = abandoned => tracing::debug!(target: LOG_TARGET, "ended the request of a half-closed client"),
+        () = abandoned => tracing::debug!(target: log_target::HTTP, "ended the request of a half-closed client"),
         served = served => match served {
             Ok(()) => {}
             // hyper has sent the response itself.
             Err(HttpError::Http1(error)) if error.is_parse() => {
                 gateway.report(&GatewayError::Handshake(error.to_string()));
             }
-            Err(error) => tracing::debug!(target: LOG_TARGET, %error, "a connection failed"),
+            Err(error) => tracing::debug!(target: log_target::HTTP, %error, "a connection failed"),
         },
     }
     let tunnel = client.tunnel.lock().take();

@@ -9,6 +9,7 @@ use mesh_io::http::executor::TrackedExecutor;
 use mesh_io::net::{BoxFuture, Socket, pipe};
 use tokio_util::either::Either;
 
+use crate::log_target;
 use crate::quic::TunnelStream;
 
 pub enum TargetStream {
@@ -57,6 +58,6 @@ impl TargetStream {
 
 fn log_failure(result: Result<(), impl Display>) {
     if let Err(error) = result {
-        tracing::debug!(target: "node::gateway", %error, "a connection failed");
+        tracing::debug!(target: log_target::IO, %error, "a connection failed");
     }
 }

@@ -20,10 +20,8 @@ use prometheus::{IntGaugeVec, Registry};
 use tokio::time::Instant;
 
 use super::metrics::catalog::PROBLEMS;
+use crate::log_target;
 use crate::observe::metrics::{MetricsError, gauge_value};
-
-/// The target that operators name in `log.level`.
-const LOG_TARGET: &str = "node::problems";
 
 /// How often the problems of a node with a metrics or admin listener are counted.
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -368,7 +366,7 @@ pub async fn watch(
                 .set(gauge_value(count.count()));
         }
         for problem in due(&problems, &mut throttles, Instant::now()) {
-            tracing::warn!(target: LOG_TARGET, remedy = problem.remedy.to_string(), "{}", problem.what);
+            tracing::warn!(target: log_target::PROBLEMS, remedy = problem.remedy.to_string(), "{}", problem.what);
         }
         let interval = if has_listener() {
             INTERVAL

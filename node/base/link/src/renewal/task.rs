@@ -18,10 +18,8 @@ use tokio::time::Instant;
 
 use super::client::AttemptError;
 use super::{RenewalHistory, save, schedule, should_discard};
+use crate::log_target;
 use crate::observe::metrics::NodeMetrics;
-
-/// The target that operators name in `log.level`.
-const LOG_TARGET: &str = "node::renewal::task";
 
 /// The wait before the node tries again to save a certificate.
 const SAVE_RETRY: Duration = Duration::from_secs(60);
@@ -118,7 +116,7 @@ impl CertificateState {
         self.is_volatile = settings.is_volatile(written);
         if self.is_volatile {
             tracing::warn!(
-                target: LOG_TARGET,
+                target: log_target::RENEWAL,
                 "{} is in memory or on an overlay, so the renewed certificate may be lost: mount a volume there, or set state_dir",
                 written.cert().display()
             );
@@ -150,7 +148,7 @@ impl<N: RenewingNode> Renewer<N> {
             if let Err(error) = self.follow_clock(now)
                 && state.warnings.should_report("clock")
             {
-                tracing::warn!(target: LOG_TARGET, %error, "cannot change to the certificate that is valid now");
+                tracing::warn!(target: log_target::RENEWAL, %error, "cannot change to the certificate that is valid now");
             }
             let current = self.node.credentials();
             let settings = self.node.settings();
@@ -161,7 +159,7 @@ impl<N: RenewingNode> Renewer<N> {
             if let Some(warning) = &future
                 && state.warnings.should_report("future")
             {
-                tracing::warn!(target: LOG_TARGET, "{warning}: check the clocks of this host and the signer");
+                tracing::warn!(target: log_target::RENEWAL, "{warning}: check the clocks of this host and the signer");
             }
             self.node.set_future_warning(future);
             let is_durable = state.unsaved.is_none() && !state.is_volatile;
@@ -175,7 +173,7 @@ impl<N: RenewingNode> Renewer<N> {
             let is_expired = now > state.usable_until;
             if is_expired && state.warnings.should_report("expired") {
                 let (what, remedy) = expired_text(&state.credentials, settings.files.as_ref(), &[]);
-                tracing::warn!(target: LOG_TARGET, "{what}: {remedy}");
+                tracing::warn!(target: log_target::RENEWAL, "{what}: {remedy}");
             }
             let signer = settings
                 .signer
@@ -209,7 +207,7 @@ impl<N: RenewingNode> Renewer<N> {
                 match Box::pin(self.save(files, &renewed)).await {
                     Ok(Some(written)) => {
                         tracing::info!(
-                            target: LOG_TARGET,
+                            target: log_target::RENEWAL,
                             "saved the renewed certificate to {}",
                             written.cert().display()
                         );
@@ -259,7 +257,7 @@ impl<N: RenewingNode> Renewer<N> {
             return Ok(Attempt::Outdated);
         }
         if should_discard(&current, &renewed.credentials, self.clock.unix_time()) {
-            tracing::debug!(target: LOG_TARGET, "keeping the certificate, because its renewal would end sooner");
+            tracing::debug!(target: log_target::RENEWAL, "keeping the certificate, because its renewal would end sooner");
             return Ok(Attempt::Discarded);
         }
         let new = renewed
@@ -291,7 +289,7 @@ impl<N: RenewingNode> Renewer<N> {
         } else {
             "ok"
         });
-        tracing::info!(target: LOG_TARGET, until = %format_utc(state.credentials.not_after()), "renewed the certificate");
+        tracing::info!(target: log_target::RENEWAL, until = %format_utc(state.credentials.not_after()), "renewed the certificate");
         state
     }
 
@@ -311,7 +309,7 @@ impl<N: RenewingNode> Renewer<N> {
             "; free space on the disk, or set a writable state_dir, or kubernetes.secret"
         };
         tracing::warn!(
-            target: LOG_TARGET,
+            target: log_target::RENEWAL,
             "cannot save the renewed certificate to {}, it is kept in memory until the next restart: {error}{remedy}",
             files.cert().display()
         );
@@ -329,12 +327,12 @@ impl<N: RenewingNode> Renewer<N> {
         let is_urgent = expiry::is_renewal_overdue(&state.credentials, now);
         if (is_urgent || !error.is_expected()) && state.warnings.should_report(error.result()) {
             tracing::warn!(
-                target: LOG_TARGET,
+                target: log_target::RENEWAL,
                 %signer, %error, expires = %format_utc(end),
                 "cannot renew the certificate; check the signer (`mesh certs serve`), or replace the certificate by hand"
             );
         } else {
-            tracing::debug!(target: LOG_TARGET, %signer, %error, "cannot renew the certificate");
+            tracing::debug!(target: log_target::RENEWAL, %signer, %error, "cannot renew the certificate");
         }
     }
 

@@ -35,9 +35,7 @@ use super::endpoint::{EndpointGuard, EndpointInner};
 use super::pacer::TimerDelays;
 use super::transmit::{Sent, send, send_probe};
 use crate::congestion;
-
-/// The target of the driver's log events. Operators name it in `log.level`.
-pub(super) const LOG_TARGET: &str = "node::quic::driver::drive";
+use crate::log_target;
 
 /// Connections served in one turn before the socket is read.
 const CONNECTIONS_PER_TURN: usize = 64;
@@ -169,7 +167,7 @@ impl Driver {
         // quinn-proto can no longer drain this connection, so the driver reports that to the endpoint in its place.
         if is_known {
             tracing::error!(
-                target: LOG_TARGET,
+                target: log_target::QUIC,
                 "a QUIC connection was closed after a panic: this is a bug in this program; other connections are not affected"
             );
             let _ = endpoint
@@ -400,7 +398,7 @@ impl Future for Driver {
                 return Poll::Ready(());
             }
             tracing::error!(
-                target: LOG_TARGET,
+                target: log_target::QUIC,
                 %error,
                 "the UDP socket of an endpoint failed; closing its connections"
             );

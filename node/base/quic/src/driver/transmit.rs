@@ -14,10 +14,10 @@ use quinn::{AsyncUdpSocket, udp};
 use quinn_proto::Transmit;
 
 use super::connection::State;
-use super::drive::LOG_TARGET;
 use super::pacer::Pace;
 use super::peer_load::Totals;
 use crate::congestion::{self, SendWindow};
+use crate::log_target;
 use crate::session::poll_padded;
 
 /// Maximum bytes in one send call: the size of a UDP datagram, less some space for IP options.
@@ -250,7 +250,7 @@ fn try_send(socket: &dyn AsyncUdpSocket, transmit: &Transmit, packets: &[u8]) ->
         Ok(()) => true,
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => false,
         Err(error) => {
-            tracing::debug!(target: LOG_TARGET, %error, remote = %transmit.destination, "cannot send packets");
+            tracing::debug!(target: log_target::QUIC, %error, remote = %transmit.destination, "cannot send packets");
             true
         }
     }

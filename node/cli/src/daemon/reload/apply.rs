@@ -7,7 +7,8 @@ use mesh_config::{ReloadTrigger, Reloaded};
 use mesh_io::message::list_first;
 use mesh_os::signals::HOW_TO_RELOAD;
 
-use super::{LOG_TARGET, Reason, Reloader, Retry, RunningConfig, Update, text};
+use super::{Reason, Reloader, Retry, RunningConfig, Update, text};
+use crate::log_target;
 
 /// The most keys that the log names for one reload. A certificate that all ingresses share changes thousands.
 const LOGGED_KEYS_MAX: usize = 100;
@@ -43,7 +44,7 @@ impl Reloader {
                     keys => format!("# not before a restart: {}\n{text}", keys.join(", ")),
                 });
                 for warning in warnings.difference(&self.warnings) {
-                    tracing::warn!(target: LOG_TARGET, "{warning}");
+                    tracing::warn!(target: log_target::RELOAD, "{warning}");
                 }
                 self.warnings = warnings;
                 if let Some(running) = running {
@@ -55,7 +56,7 @@ impl Reloader {
             Err(error) => self.failed(&error, reason),
         }
         if let Err(error) = node.limit_auth(&auth_files) {
-            tracing::error!(target: LOG_TARGET, %error, "cannot apply the removals from tokens_file and client_ca; restart the node");
+            tracing::error!(target: log_target::RELOAD, %error, "cannot apply the removals from tokens_file and client_ca; restart the node");
         }
         self.update_change_check(node, is_complete);
     }
@@ -71,13 +72,13 @@ impl Reloader {
                 ReloadTrigger::Signal => format!("correct it and {HOW_TO_RELOAD}"),
             };
             tracing::error!(
-                target: LOG_TARGET,
+                target: log_target::RELOAD,
                 %error,
                 "the config was not reloaded, and nothing has changed; only denials and removals from tokens_file and client_ca apply; {next}"
             );
             if concerns_deny_list {
                 tracing::error!(
-                    target: LOG_TARGET,
+                    target: log_target::RELOAD,
                     "tls.deny could not be read: the previous list stays in force, and only valid new lines are added to it"
                 );
             }
@@ -109,11 +110,11 @@ fn log_reload(reloaded: &Reloaded, reason: Reason, had_failed: bool, is_leaving:
     if parts.is_empty() {
         if reason != Reason::Hangup && !had_failed {
             // A file was written with the same contents.
-            tracing::debug!(target: LOG_TARGET, "reloaded the config: nothing has changed");
+            tracing::debug!(target: log_target::RELOAD, "reloaded the config: nothing has changed");
             return;
         }
         parts.push("nothing has changed".to_owned());
     }
     let phase = if is_leaving { " while leaving" } else { "" };
-    tracing::info!(target: LOG_TARGET, "reloaded the config{phase}: {}", parts.join("; "));
+    tracing::info!(target: log_target::RELOAD, "reloaded the config{phase}: {}", parts.join("; "));
 }

@@ -8,9 +8,8 @@ use mesh_config::{DenyEntry, DenyList, LINES_FILE_BYTES_MAX, Resolved, input};
 use mesh_io::disk;
 use mesh_proto::name::Cluster;
 
+use crate::log_target;
 use crate::process::watch::{FileVersion, FileWatch};
-
-const LOG_TARGET: &str = "node::cli::reload::denials";
 
 /// The deny list that is in force.
 pub(super) struct Denials {
@@ -72,7 +71,7 @@ impl Denials {
             self.list = Arc::new(list);
             node.replace_deny_list(&self.list);
             tracing::info!(
-                target: LOG_TARGET,
+                target: log_target::RELOAD,
                 count,
                 "applied new entries of tls.deny ahead of the next reload"
             );

@@ -19,8 +19,7 @@ use tokio::time::Instant;
 
 use super::paths::{Interest, interests};
 use super::{Activity, Coverage, QUIET_AFTER_LOSS};
-
-const LOG_TARGET: &str = "node::cli::watch::events";
+use crate::log_target;
 
 /// The delay before the next read after an error.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -234,7 +233,7 @@ async fn listen(queue: EventQueue, state: Arc<Mutex<WatchState>>, activity: Arc<
     let mut events = match queue.listen() {
         Ok(events) => events,
         Err(error) => {
-            tracing::warn!(target: LOG_TARGET, %error, "cannot watch files: send SIGHUP after a change");
+            tracing::warn!(target: log_target::CLI, %error, "cannot watch files: send SIGHUP after a change");
             return;
         }
     };
@@ -260,7 +259,7 @@ async fn listen(queue: EventQueue, state: Arc<Mutex<WatchState>>, activity: Arc<
 
 fn warn_unwatched(error: &io::Error) {
     tracing::warn!(
-        target: LOG_TARGET,
+        target: log_target::CLI,
         %error,
         "cannot watch all files: polling them, without noticing open writers; raise the limits of sysctl fs.inotify"
     );

@@ -4,13 +4,12 @@ use std::collections::BTreeSet;
 
 use tokio::time::Instant;
 
-use super::{
-    CERTIFICATE, CHALLENGES, CHECK_INTERVAL, LOG_TARGET, ORDER, OrderManager, SITES, WAIT,
-};
+use super::{CERTIFICATE, CHALLENGES, CHECK_INTERVAL, ORDER, OrderManager, SITES, WAIT};
 use crate::acme::demand::OnDemandSites;
 use crate::acme::files;
 use crate::acme::quota::{self, ON_DEMAND_NAMES_MAX, Quotas};
 use crate::acme::schedule::{Demand, NameState};
+use crate::log_target;
 
 impl OrderManager {
     /// Returns the names of `sites` that were ordered or fetched before. Their agents may be connected to a peer, or
@@ -79,7 +78,7 @@ impl OrderManager {
             if acme.quotas.now().waiting.is_empty()
                 && let Some(name) = quotas.waiting.first()
             {
-                tracing::warn!(target: LOG_TARGET, site = %name, "a limit of ACME keeps new names from getting a certificate: see `mesh status`");
+                tracing::warn!(target: log_target::ACME, site = %name, "a limit of ACME keeps new names from getting a certificate: see `mesh status`");
             }
             acme.quotas.replace(quotas);
             self.publish();
@@ -113,7 +112,7 @@ impl OrderManager {
                 }
             }
             if known.certificate.is_some() {
-                tracing::info!(target: LOG_TARGET, site = %name, "removing the expired ACME certificate of a name that is gone");
+                tracing::info!(target: log_target::ACME, site = %name, "removing the expired ACME certificate of a name that is gone");
             }
         }
         !obsolete.is_empty()

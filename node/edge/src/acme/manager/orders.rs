@@ -5,12 +5,13 @@ use instant_acme::ChallengeType;
 use tokio::task::JoinError;
 use tokio::time::Instant;
 
-use super::{ACCOUNT, AcmeAuthority, CERTIFICATE, LOG_TARGET, ORDER, OrderManager, WAIT};
+use super::{ACCOUNT, AcmeAuthority, CERTIFICATE, ORDER, OrderManager, WAIT};
 use crate::acme::failure::{AcmeFailure, AcmeFailureKind, AttemptStage};
 use crate::acme::offers::ClaimGuard;
 use crate::acme::order::OrderAttempt;
 use crate::acme::schedule::settings_digest;
 use crate::acme::state::{AccountFile, SiteCertificate};
+use crate::log_target;
 
 /// The most orders that are awaited at once. Let's Encrypt allows an account 300.
 pub(super) const OPEN_ORDERS_MAX: usize = 16;
@@ -190,10 +191,10 @@ impl OrderManager {
         }
         match result {
             Ok(until) => {
-                tracing::info!(target: LOG_TARGET, site = %name, %until, "received a certificate through ACME");
+                tracing::info!(target: log_target::ACME, site = %name, %until, "received a certificate through ACME");
             }
             Err((error, next_order)) => {
-                tracing::warn!(target: LOG_TARGET, site = %name, %error, %next_order, "cannot order a certificate through ACME: see `mesh status`");
+                tracing::warn!(target: log_target::ACME, site = %name, %error, %next_order, "cannot order a certificate through ACME: see `mesh status`");
             }
         }
     }

@@ -11,8 +11,7 @@ use super::{AcmeAuthority, CERTIFICATE, ORDER, OrderManager, WAIT};
 use crate::acme::peers;
 use crate::acme::turns;
 use crate::acme::turns::OrderTurn;
-
-const LOG_TARGET: &str = "node::proxy::ingress::acme::manager::sharing";
+use crate::log_target;
 
 /// The time after the start in which peers can connect. A proxy without `proxy.peers` does not know whether it has any.
 const START_GRACE: Duration = Duration::from_secs(3);
@@ -126,7 +125,7 @@ impl OrderManager {
             self.save().await;
         }
         for (name, peer, until) in adopted {
-            tracing::info!(target: LOG_TARGET, site = %name, %peer, %until, "received an ACME certificate from a peer");
+            tracing::info!(target: log_target::ACME, site = %name, %peer, %until, "received an ACME certificate from a peer");
         }
     }
 }

@@ -27,8 +27,7 @@ use super::{
     Delivery, DeliveryError, IdleConnections, PoolKey, RequestBody, Route, Upstream, is_repeatable,
     repetition, stream_of,
 };
-
-const LOG_TARGET: &str = "node::proxy::ingress::http::upstream::http1";
+use crate::log_target;
 
 /// The maximum number of authenticated connections for one connection of a user.
 const RESERVED_CONNECTIONS_MAX: usize = 16;
@@ -189,7 +188,7 @@ impl Upstream {
                     // Nothing of the request was sent.
                     (Some(unsent), _) => request = unsent,
                     (None, Some(repeated)) => {
-                        tracing::debug!(target: LOG_TARGET, error = %failed.error(), target = %delivery.key.target, "a pooled connection was closed; repeating the request");
+                        tracing::debug!(target: log_target::INGRESS, error = %failed.error(), target = %delivery.key.target, "a pooled connection was closed; repeating the request");
                         request = repeated;
                         break;
                     }

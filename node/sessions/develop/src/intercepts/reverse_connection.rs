@@ -13,8 +13,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::Intercepts;
 use super::reverse_connection_pool::{ConnectError, Intercept};
-
-const LOG_TARGET: &str = "node::agent::workload::reverse_connection";
+use crate::log_target;
 
 /// The longest reason of a refusal, in bytes.
 const REASON_BYTES_MAX: usize = 1024;
@@ -67,7 +66,7 @@ impl ReverseConnection {
             Ok(Ok(Ok(()))) => return request.send(Ok(socket)).err()?.ok(),
             Ok(Ok(Err(refused))) => drop(request.send(Err(refused))),
             Ok(Err(error)) => {
-                tracing::debug!(target: LOG_TARGET, %error, "a reverse connection failed");
+                tracing::debug!(target: log_target::WORKLOAD, %error, "a reverse connection failed");
             }
             Err(_) => self
                 .registry

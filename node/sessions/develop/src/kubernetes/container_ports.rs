@@ -9,6 +9,7 @@ use tokio::time::sleep;
 use super::client::{Client, KubernetesError, encode};
 use super::objects::Pod;
 use super::service_objects::{ContainerPorts, NamespaceObjects, Namespaces};
+use crate::log_target;
 
 /// The pause between two rounds, which grows while they fail.
 const PAUSE: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
@@ -28,7 +29,7 @@ pub(super) async fn follow(client: Client<'_>, all: &watch::Sender<Namespaces>) 
             pause.reset();
         } else if error != last_error {
             tracing::warn!(
-                target: "node::agent::kubernetes::container_ports",
+                target: log_target::KUBERNETES,
                 error,
                 "cannot get a pod for the ports of a Kubernetes Service that has none; retrying"
             );

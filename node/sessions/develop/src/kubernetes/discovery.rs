@@ -15,8 +15,7 @@ use super::service_objects::{EndpointSlice, NamespaceObjects, Namespaces, Servic
 use super::watch::InNamespace;
 use super::{DiscoveredService, KubernetesState};
 use super::{container_ports, namespaces, services, watch};
-
-const LOG_TARGET: &str = "node::agent::kubernetes::discovery";
+use crate::log_target;
 
 /// The pause after a selection, which grows while the services keep changing. Each change is announced to all proxies
 /// and sessions. A reload ends the pause.
@@ -117,13 +116,13 @@ fn publish(
         services::select(all, namespaces, &config.allow, configured.collect());
     for (service, why) in &skipped {
         if logged.get(service) != Some(why) {
-            tracing::info!(target: LOG_TARGET, service, why, "skipped a Kubernetes Service");
+            tracing::info!(target: log_target::KUBERNETES, service, why, "skipped a Kubernetes Service");
         }
     }
     *logged = skipped;
     let has_changed = services != *kubernetes.services.now();
     if has_changed {
-        tracing::info!(target: LOG_TARGET, count = services.len(), "found services in Kubernetes");
+        tracing::info!(target: log_target::KUBERNETES, count = services.len(), "found services in Kubernetes");
         // The agent's list is first, so that no session learns of a service that it cannot dial yet.
         let ports = services.iter().map(DiscoveredService::to_port).collect();
         kubernetes.offered.replace(ports);

@@ -15,6 +15,7 @@ use tokio::time::{sleep, timeout};
 
 use super::client::{Client, KubernetesError, encode, refusal};
 use super::exec::{self, Exec};
+use crate::log_target;
 use crate::remedy::Remedy;
 
 /// The most containers of one kind in a pod, with those that have ended.
@@ -214,7 +215,7 @@ async fn add(
     let (sender, added) = oneshot::channel();
     let executor = &client.kubernetes.executor;
     executor.execute(async { if let Err(Ok(Err(error))) = sender.send(timeout(START_TIMEOUT, adding).await) {
-        tracing::warn!(target: "node::agent::kubernetes::ephemeral", %error, "cannot add an ephemeral container");
+        tracing::warn!(target: log_target::KUBERNETES, %error, "cannot add an ephemeral container");
     } });
     added.await.map_err(std::io::Error::other)??
 }

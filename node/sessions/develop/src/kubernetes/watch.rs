@@ -22,9 +22,8 @@ use tokio_util::io::StreamReader;
 
 use super::client::{Client, KubernetesError, RESPONSE_BYTES_MAX, TIMEOUT, encode, parse};
 use super::service_objects::{EndpointSlice, NamespaceObjects, Namespaces, Service};
+use crate::log_target;
 use crate::remedy::Remedy;
-
-const LOG_TARGET: &str = "node::agent::kubernetes::watch";
 
 /// The least time after which the server ends a watch. It limits how long a lost server goes unnoticed behind a load
 /// balancer that answers the keepalives.
@@ -195,7 +194,7 @@ pub(super) async fn follow<T: Watched>(client: Client<'_>, query: &str, all: &im
             started = Some(Instant::now());
             all.edit(|known| known.gap.take().is_some());
             if last_error.take().is_some() {
-                tracing::info!(target: LOG_TARGET, %namespace, "watching Kubernetes {kind} again");
+                tracing::info!(target: log_target::KUBERNETES, %namespace, "watching Kubernetes {kind} again");
             }
             let applying = apply_events(client, all, events, &mut version);
             timeout(duration + TIMEOUT, applying).await?
@@ -234,7 +233,7 @@ pub(super) async fn follow<T: Watched>(client: Client<'_>, query: &str, all: &im
                 std::mem::replace(&mut known.gap, gap) != known.gap
             });
             if last_error.as_ref() != Some(&error) {
-                tracing::warn!(target: LOG_TARGET, %namespace, error, "cannot watch Kubernetes {kind}; keeping the known ones, and retrying");
+                tracing::warn!(target: log_target::KUBERNETES, %namespace, error, "cannot watch Kubernetes {kind}; keeping the known ones, and retrying");
             }
             last_error = Some(error);
         }

@@ -26,8 +26,7 @@ use super::channel::{self, STREAM_WINDOW_BYTES, STREAMS_MAX, WINDOW_BYTES};
 use super::plan::{self, INTERCEPTS_PATH, PLAN_BYTES_MAX, PLANS_PATH, Plan, REASON_HEADER, Status};
 use crate::intercepts::ConnectError;
 use crate::intercepts::split::Session;
-
-const LOG_TARGET: &str = "node::agent::tap::agents";
+use crate::log_target;
 
 /// How long a request waits for the agent, which waits for the session.
 const AGENT_TIMEOUT: Duration = ANSWER_TIMEOUT.saturating_add(Duration::from_secs(1));
@@ -70,7 +69,7 @@ impl Channels {
         streams: TrackedExecutor,
     ) {
         if let Err(error) = Box::pin(self.run(number, socket, streams)).await {
-            tracing::info!(target: LOG_TARGET, why = %error, "an agent has left");
+            tracing::info!(target: log_target::WORKLOAD, why = %error, "an agent has left");
         }
         self.plans.lock().remove(&number);
         self.changed.notify_one();
@@ -112,7 +111,7 @@ impl Channels {
                 biased;
                 plan = plans.try_next() => {
                     let Some(plan) = plan? else { return Ok(()) };
-                    tracing::info!(target: LOG_TARGET, service = %plan.service, port = plan.port, intercepts = plan.intercepts.len(), "received a plan");
+                    tracing::info!(target: log_target::WORKLOAD, service = %plan.service, port = plan.port, intercepts = plan.intercepts.len(), "received a plan");
                     self.plans.lock().insert(number, (channel.clone(), Arc::new(plan)));
                     self.changed.notify_one();
                 }

@@ -23,6 +23,7 @@ use super::redirect;
 use super::routes::Splitting;
 use crate::intercepts::ConnectError;
 use crate::intercepts::split::{self, Session as _};
+use crate::log_target;
 
 /// The wait for a client's first bytes on a port of unknown protocol. A silent client may expect a greeting.
 const FIRST_BYTES_TIMEOUT: Duration = Duration::from_millis(20);
@@ -53,7 +54,7 @@ pub(super) async fn serve(tap: Arc<Tap>, stream: TcpStream, peer: SocketAddr, ha
         destination,
     };
     if let Err(error) = connection.serve(stream, peer, has_room).await {
-        tracing::debug!(target: "node::agent::tap::connection", %peer, %error, "a connection failed");
+        tracing::debug!(target: log_target::WORKLOAD, %peer, %error, "a connection failed");
     }
 }
 

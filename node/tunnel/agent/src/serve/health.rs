@@ -36,9 +36,8 @@ use tokio_util::sync::CancellationToken;
 
 use self::schedule::Schedule;
 use crate::extension::ServiceErrors;
+use crate::log_target;
 use crate::targets::{AllowListWording, server_name};
-
-const LOG_TARGET: &str = "node::agent::health";
 
 /// The least time between two reports of changed results, each of which sends all services to each proxy.
 const REPORT_INTERVAL: Duration = Duration::from_millis(500);
@@ -188,12 +187,12 @@ fn record(health: &HealthChecks, service: &ServiceName, result: anyhow::Result<(
         let error = format!("{error:#}");
         let previous = errors.lock().insert(service.clone(), error.clone());
         if previous.is_none() {
-            tracing::warn!(target: LOG_TARGET, %service, error, "a service fails its health check; proxies prefer other agents");
+            tracing::warn!(target: log_target::AGENT, %service, error, "a service fails its health check; proxies prefer other agents");
         }
     } else {
         let previous = errors.lock().remove(service);
         if previous.is_some() {
-            tracing::info!(target: LOG_TARGET, %service, "a service passes its health check again");
+            tracing::info!(target: log_target::AGENT, %service, "a service passes its health check again");
         }
     }
 }

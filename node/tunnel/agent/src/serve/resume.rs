@@ -38,8 +38,6 @@ use super::revocation::{Reached, check_connected};
 use super::{DEADLINE_MAX, ServeContext, ServedDial, access, authorize};
 use crate::targets::{DialledAddress, TargetConnection, timed_out};
 
-const LOG_TARGET: &str = "node::agent::session";
-
 /// A dial that has reached its target, and whose offer was accepted.
 pub(super) struct NewStream {
     pub(super) dial: Arc<ServedDial>,

@@ -28,10 +28,8 @@ use tokio_util::task::TaskTracker;
 
 use super::ServeContext;
 use super::revocation::local_client_revoked;
+use crate::log_target;
 use crate::targets::{CONNECT_TIMEOUT, TargetConnection};
-
-/// These listeners exist for developer sessions, so they log under `workload`, the API of those sessions.
-const LOG_TARGET: &str = "node::agent::workload::service_listener";
 
 /// The most connections of all listeners. Further clients wait in the kernel's queue.
 const CONNECTIONS_MAX: usize = 8192;
@@ -111,7 +109,7 @@ async fn pause_after_failure(
     failures: &mut Throttle<()>,
 ) {
     if failures.record((), Instant::now()).is_some() {
-        tracing::warn!(target: LOG_TARGET, %service, %error, "cannot accept a connection at service.listen; check the limit of open files");
+        tracing::warn!(target: log_target::AGENT, %service, %error, "cannot accept a connection at service.listen; check the limit of open files");
     }
     sleep(ACCEPT_PAUSE).await;
 }
@@ -141,7 +139,7 @@ impl BoundListeners {
             }
             match agent.pool.network.listen(address) {
                 Ok(listener) => {
-                    tracing::info!(target: LOG_TARGET, %service, address = %listener.local_addr().unwrap_or(address), "listening for a service");
+                    tracing::info!(target: log_target::AGENT, %service, address = %listener.local_addr().unwrap_or(address), "listening for a service");
                     self.failures.remove(service);
                     self.bound.push((service.clone(), address, listener));
                 }
@@ -151,7 +149,7 @@ impl BoundListeners {
                         .entry(service.clone())
                         .or_insert(Throttle::every(REMINDER_INTERVAL));
                     if failures.record(address, Instant::now()).is_some() {
-                        tracing::error!(target: LOG_TARGET, %service, %address, %error, "cannot listen for a service, retrying; free the address or change service.listen");
+                        tracing::error!(target: log_target::AGENT, %service, %address, %error, "cannot listen for a service, retrying; free the address or change service.listen");
                     }
                 }
             }
@@ -192,7 +190,7 @@ async fn serve(agent: Arc<ServeContext>, service: ServiceName, client: Box<dyn S
     let target = match connect(&agent, &service).await {
         Ok(target) => target,
         Err(refused) => {
-            tracing::debug!(target: LOG_TARGET, %service, error = %refused.message, "cannot connect a client of service.listen");
+            tracing::debug!(target: log_target::AGENT, %service, error = %refused.message, "cannot connect a client of service.listen");
             return;
         }
     };
@@ -207,7 +205,7 @@ async fn serve(agent: Arc<ServeContext>, service: ServiceName, client: Box<dyn S
         both = join(forward::sockets(client, target.socket), OptionFuture::from(target.relay)) => both,
     };
     if let Err(error) = forwarded {
-        tracing::debug!(target: LOG_TARGET, %service, %error, "a connection to service.listen failed");
+        tracing::debug!(target: log_target::AGENT, %service, %error, "a connection to service.listen failed");
     }
 }
 

@@ -13,6 +13,7 @@ use rand::seq::SliceRandom as _;
 use super::FailedAttempt;
 use crate::PoolContext;
 use crate::failures::FailureKind;
+use crate::log_target;
 
 /// The most addresses of one name that one attempt tries.
 const ADDRESSES_MAX: usize = 16;
@@ -87,7 +88,7 @@ fn choose(context: &PoolContext, address: &str, resolved: &[Remote]) -> Vec<Remo
             .should_warn(address, FailureKind::TooManyAddresses, String::new())
         {
             tracing::warn!(
-                target: "node::agent::connect",
+                target: log_target::POOL,
                 address,
                 addresses = remotes.len(),
                 "a name has more addresses than one attempt tries; each attempt selects {ADDRESSES_MAX} at random"

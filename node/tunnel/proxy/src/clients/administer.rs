@@ -11,9 +11,8 @@ use mesh_proto::actor::Actor;
 use mesh_proto::refusal::Reason;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SetOnce};
 
+use crate::log_target;
 use crate::router::InboundStream;
-
-const LOG_TARGET: &str = "node::proxy::administer";
 
 /// The client of an admin request. An extension of each request.
 #[derive(Debug, Clone)]
@@ -124,7 +123,7 @@ pub(crate) async fn serve(
     let _permits = match requests.begin(admin_api) {
         Ok(permits) => permits,
         Err(why) => {
-            tracing::debug!(target: LOG_TARGET, %user, %why, "a request to the admin API was refused");
+            tracing::debug!(target: log_target::PROXY, %user, %why, "a request to the admin API was refused");
             inbound.refuse(Reason::Overloaded, &why).await;
             return;
         }
@@ -144,10 +143,10 @@ pub(crate) async fn serve(
     match tokio::time::timeout(REQUEST_DEADLINE, served).await {
         Ok(Ok(())) => {}
         Ok(Err(error)) => {
-            tracing::debug!(target: LOG_TARGET, %user, %error, "a request to the admin API failed");
+            tracing::debug!(target: log_target::PROXY, %user, %error, "a request to the admin API failed");
         }
         Err(_) => {
-            tracing::debug!(target: LOG_TARGET, %user, "a request to the admin API took too long");
+            tracing::debug!(target: log_target::PROXY, %user, "a request to the admin API took too long");
         }
     }
 }

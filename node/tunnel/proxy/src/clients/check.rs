@@ -10,8 +10,7 @@ use mesh_proto::close::CloseCode;
 use mesh_proto::wire::{Answer, Open, Opened, WireError};
 
 use crate::context::environment::Environment;
-
-const LOG_TARGET: &str = "node::proxy::check";
+use crate::log_target;
 
 /// The longest duration of such a connection: path MTU discovery takes some seconds.
 const DURATION_MAX: Duration = Duration::from_secs(15);
@@ -45,7 +44,7 @@ pub(crate) async fn serve_if_requested(
 
 /// Keeps the connection open until the other side closes it, but at most [`DURATION_MAX`].
 pub(crate) async fn keep_open(connection: &Connection) {
-    tracing::info!(target: LOG_TARGET, remote = %connection.remote_address(), "a node has checked its path to this proxy");
+    tracing::info!(target: log_target::PROXY, remote = %connection.remote_address(), "a node has checked its path to this proxy");
     keep_open_quietly(connection).await;
 }
 

@@ -48,10 +48,9 @@ use crate::directory::AgentDirectory;
 use crate::directory::agent_connection::AgentConnection;
 use crate::directory::members::SharedMembership;
 use crate::directory::route_tables::RouteGuard;
+use crate::log_target;
 use crate::router::Router;
 use crate::site_certificates::SiteCertificates;
-
-const LOG_TARGET: &str = "node::proxy::control";
 
 /// The control stream of a registered agent, and what the proxy has sent on it. Only the connection's task uses it.
 struct ControlStream {
@@ -113,7 +112,7 @@ impl AgentServer {
                 let (code, refusal) = error.classify();
                 self.env.metrics.refused(refusal);
                 tracing::warn!(
-                    target: LOG_TARGET,
+                    target: log_target::PROXY,
                     %agent, cluster_proxy = proxy.as_ref().map(NodeName::as_str), remote = %quic.remote_address(), %error,
                     "an agent connected but did not become a session"
                 );
@@ -131,13 +130,13 @@ impl AgentServer {
         match (&proxy, agent.node()) {
             (Some(proxy), _) => {
                 tracing::info!(
-                    target: LOG_TARGET,
+                    target: log_target::PROXY,
                     cluster = %agent, cluster_proxy = %proxy, session = connection.id, remote = %connection.remote, version = connection.version,
                     "a proxy of another cluster connected"
                 );
             }
             (None, node) => {
-                tracing::info!(target: LOG_TARGET, %agent, session = connection.id, remote = %connection.remote, version = connection.version, "agent connected");
+                tracing::info!(target: log_target::PROXY, %agent, session = connection.id, remote = %connection.remote, version = connection.version, "agent connected");
                 if let Some(agent) = node {
                     self.env.hooks.connected(&Connected {
                         agent,
@@ -209,20 +208,20 @@ fn log_disconnect(connection: &AgentConnection, reason: DisconnectReason) {
     let proxy = &connection.proxy;
     match reason {
         DisconnectReason::Left | DisconnectReason::Drained => {
-            tracing::info!(target: LOG_TARGET, %agent, session = connection.id, reason = reason.as_str(), "agent disconnected");
+            tracing::info!(target: log_target::PROXY, %agent, session = connection.id, reason = reason.as_str(), "agent disconnected");
         }
         DisconnectReason::Untrusted if proxy.is_none() => {
-            tracing::warn!(target: LOG_TARGET, %agent, session = connection.id, why = connection.ended().map(|(_, why)| why), "ended a session of an agent");
+            tracing::warn!(target: log_target::PROXY, %agent, session = connection.id, why = connection.ended().map(|(_, why)| why), "ended a session of an agent");
         }
         DisconnectReason::Untrusted => {
             tracing::warn!(
-                target: LOG_TARGET,
+                target: log_target::PROXY,
                 cluster = %agent, cluster_proxy = proxy.as_ref().map(NodeName::as_str), session = connection.id, why = connection.ended().map(|(_, why)| why),
                 "ended a session of another cluster, which is no longer trusted"
             );
         }
         DisconnectReason::Kicked => {
-            tracing::info!(target: LOG_TARGET, %agent, session = connection.id, why = connection.ended().map(|(_, why)| why), "closed a session of an agent for an operator");
+            tracing::info!(target: log_target::PROXY, %agent, session = connection.id, why = connection.ended().map(|(_, why)| why), "closed a session of an agent for an operator");
         }
         DisconnectReason::IdleTimeout
         | DisconnectReason::ClosedByAgent
@@ -234,7 +233,7 @@ fn log_disconnect(connection: &AgentConnection, reason: DisconnectReason) {
                 .close_reason()
                 .map(|reason| reason.to_string());
             tracing::warn!(
-                target: LOG_TARGET,
+                target: log_target::PROXY,
                 %agent, session = connection.id, reason = reason.as_str(), why,
                 "agent lost; it will reconnect unless its host or network is down"
             );

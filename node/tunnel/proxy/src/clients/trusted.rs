@@ -13,8 +13,7 @@ use crate::context::lifecycle::Lifecycle;
 use crate::context::settings::ProxySettings;
 use crate::directory::agent_connection::{AgentConnection, AgentConnections};
 use crate::directory::peer_links::{PeerLink, PeerLinks};
-
-const LOG_TARGET: &str = "node::proxy::trusted";
+use crate::log_target;
 
 /// Closes the connections of other clusters that are no longer trusted, after each change of trust.
 pub(crate) async fn enforce_trust(
@@ -136,6 +135,6 @@ pub(crate) async fn await_admission(
 }
 
 fn close_denied(connection: &Connection, why: &str) {
-    tracing::warn!(target: LOG_TARGET, remote = %connection.remote_address(), why, "closed the connection of a denied identity");
+    tracing::warn!(target: log_target::PROXY, remote = %connection.remote_address(), why, "closed the connection of a denied identity");
     connection.close(CloseCode::Untrusted.code().into(), why.as_bytes());
 }

@@ -22,9 +22,8 @@ use super::administer::{self, Caller};
 use super::trusted;
 use crate::context::lifecycle::{Lifecycle, Phase};
 use crate::context::settings::ProxySettings;
+use crate::log_target;
 use crate::router::{InboundStream, Router, SearchScope};
-
-const LOG_TARGET: &str = "node::proxy::users";
 
 const LEAVING: &str = "this proxy is about to leave: connect to another one";
 
@@ -99,7 +98,7 @@ impl UserServer {
             let quic = &config.common.quic;
             StreamLimit::admit(&connection, quic, quic.streams_max)
         };
-        tracing::debug!(target: LOG_TARGET, %user, remote = %connection.remote_address(), "user connected");
+        tracing::debug!(target: log_target::PROXY, %user, remote = %connection.remote_address(), "user connected");
         let user = Arc::new(User {
             name: user,
             actor,
@@ -126,7 +125,7 @@ impl UserServer {
                         limit.in_use(&connection, tasks.len());
                     }
                     Err(error) => {
-                        tracing::debug!(target: LOG_TARGET, user = %user.name, %error, "user disconnected");
+                        tracing::debug!(target: log_target::PROXY, user = %user.name, %error, "user disconnected");
                         break;
                     }
                 },
@@ -175,7 +174,7 @@ impl UserServer {
                     biased;
                     () = inbound.dial(dial, user.actor.clone(), SearchScope::Mesh) => {}
                     why = self.settings.kube_access_expired(end) => {
-                        tracing::warn!(target: LOG_TARGET, user = %user.name, why, "ended a stream of a user");
+                        tracing::warn!(target: log_target::PROXY, user = %user.name, why, "ended a stream of a user");
                     }
                 }
             }
@@ -200,7 +199,7 @@ impl UserServer {
         let not_after = user.not_after.filter(|end| self.clock.unix_time() > *end)?;
         let expired = format_utc(not_after);
         if !user.is_expiry_logged.swap(true, Ordering::AcqRel) {
-            tracing::warn!(target: LOG_TARGET, user = %user.name, expired, "refusing new requests of a user whose certificate has expired");
+            tracing::warn!(target: log_target::PROXY, user = %user.name, expired, "refusing new requests of a user whose certificate has expired");
         }
         let remedy = if user.actor.attributes.is_sso() {
             "run `mesh login`"

@@ -32,8 +32,7 @@ use super::peer_links::PeerLinks;
 use crate::context::member_state::{is_active, state_name};
 use crate::context::metrics::ProxyMetrics;
 use crate::context::settings::ProxySettings;
-
-const LOG_TARGET: &str = "node::proxy::mesh";
+use crate::log_target;
 
 /// How long agents keep an entry about a proxy without an update.
 pub(crate) const MEMBER_TTL: Duration = Duration::from_secs(180);
@@ -222,7 +221,7 @@ impl SharedMembership {
 
     fn announce_drain(&self, change: impl FnOnce(&mut Profile)) {
         if let Err(error) = self.update_own(change) {
-            tracing::error!(target: LOG_TARGET, %error, "gossip cannot announce that this proxy drains: this is a defect of the program");
+            tracing::error!(target: log_target::PEERS, %error, "gossip cannot announce that this proxy drains: this is a defect of the program");
         }
     }
 
@@ -429,14 +428,14 @@ fn handle_event(
     match event {
         Event::Changed(name) => {
             let state = membership.state(&name);
-            tracing::info!(target: LOG_TARGET, peer = %name, state = state.map_or("unknown", state_name), "a proxy of the mesh has changed");
+            tracing::info!(target: log_target::PEERS, peer = %name, state = state.map_or("unknown", state_name), "a proxy of the mesh has changed");
             if !state.is_some_and(is_active) && orphaned.iter().all(|(known, _)| *known != name) {
                 orphaned.push((name, Instant::now() + ROUTES_GRACE));
             }
             true
         }
         Event::Removed(name) => {
-            tracing::debug!(target: LOG_TARGET, peer = %name, "removed a proxy that had left or was down");
+            tracing::debug!(target: log_target::PEERS, peer = %name, "removed a proxy that had left or was down");
             driver
                 .directory
                 .forget_routes(&name, driver.links.quiet_for(&name));
@@ -448,7 +447,7 @@ fn handle_event(
         }
         Event::Superseded { epoch } => {
             tracing::error!(
-                target: LOG_TARGET,
+                target: log_target::PEERS,
                 own_epoch = membership.start().epoch,
                 epoch,
                 "peers report a later start of {}: this proxy takes no part in the mesh while that one runs; \
@@ -458,7 +457,7 @@ fn handle_event(
             true
         }
         Event::Renewed => {
-            tracing::info!(target: LOG_TARGET, "peers marked this proxy dead; rejoined");
+            tracing::info!(target: log_target::PEERS, "peers marked this proxy dead; rejoined");
             true
         }
     }

@@ -39,8 +39,7 @@ use super::clones::CloneList;
 use super::failing_services::FailingServices;
 use super::round_trips::RoundTrips;
 use super::silent_agents::SilentAgents;
-
-const LOG_TARGET: &str = "node::proxy::peers::links";
+use crate::log_target;
 
 /// How long the last packet of an ended connection is remembered. Gossip declares its peer down much sooner.
 const LAST_PACKET_AGE_MAX: Duration = Duration::from_secs(2 * 3600);
@@ -382,7 +381,7 @@ impl PeerLinks {
                 | SendDatagramError::UnsupportedByPeer
                 | SendDatagramError::Disabled),
             ) => {
-                tracing::debug!(target: LOG_TARGET, peer = %to, %error, "could not send a gossip packet");
+                tracing::debug!(target: log_target::PEERS, peer = %to, %error, "could not send a gossip packet");
             }
         }
     }

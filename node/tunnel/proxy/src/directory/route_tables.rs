@@ -18,7 +18,7 @@ use mesh_proto::routes::{Cursor, Head, Limits, OwnRoutes, PeerRoutes};
 use mesh_proto::wire::{Open, OpenRoutes, RoutesFrame, RoutesHead};
 use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
-const LOG_TARGET: &str = "node::proxy::routing";
+use crate::log_target;
 
 /// How long the registration of an agent waits for the peers to confirm its route.
 const CONFIRM_DEADLINE: Duration = Duration::from_millis(500);
@@ -240,7 +240,7 @@ impl RouteGuard {
             .await
             .is_err()
         {
-            tracing::debug!(target: LOG_TARGET, agent = %self.agent, "a peer has not confirmed the agent's route in time");
+            tracing::debug!(target: log_target::PEERS, agent = %self.agent, "a peer has not confirmed the agent's route in time");
         }
     }
 }

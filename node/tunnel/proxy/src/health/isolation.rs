@@ -18,9 +18,8 @@ use crate::context::settings::ProxySettings;
 use crate::directory::agent_connection::AgentConnections;
 use crate::directory::members::SharedMembership;
 use crate::directory::peer_links::PeerLinks;
+use crate::log_target;
 use crate::peers::history::History;
-
-const LOG_TARGET: &str = "node::proxy::isolation";
 
 /// The number of connections that are pinged first, so that a check rarely involves thousands of agents.
 const SAMPLE_CONNECTIONS: usize = 4;
@@ -134,9 +133,9 @@ impl IsolationMonitor {
             .is_isolated
             .send_if_modified(|known| std::mem::replace(known, is_isolated) != is_isolated);
         if has_changed && is_isolated {
-            tracing::info!(target: LOG_TARGET, "no peer and no agent responds: users prefer other proxies");
+            tracing::info!(target: log_target::PEERS, "no peer and no agent responds: users prefer other proxies");
         } else if has_changed {
-            tracing::debug!(target: LOG_TARGET, "this proxy is not isolated");
+            tracing::debug!(target: log_target::PEERS, "this proxy is not isolated");
         }
     }
 }

@@ -15,7 +15,8 @@ use prometheus::IntGauge;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-use super::{Ingress, IngressSettings, LOG_TARGET};
+use super::{Ingress, IngressSettings};
+use crate::log_target;
 use crate::router::stream::room;
 
 /// How long a request waits when its application has its share. This serves a burst. A longer wait would occupy the
@@ -122,7 +123,7 @@ impl Ingress {
         let due = self.capacity.warnings.0.lock().record((), Instant::now());
         if let Some(suppressed) = due {
             tracing::warn!(
-                target: LOG_TARGET,
+                target: log_target::INGRESS,
                 listen = %self.name, connections_max = self.connections_max(), suppressed,
                 "the ingress is full, so new clients wait or are refused; check whether a target hangs, or raise connections_max"
             );

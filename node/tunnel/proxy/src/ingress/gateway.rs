@@ -27,9 +27,8 @@ use super::revocation::{AdmittedClient, CurrentStream, INGRESS_REMOVED};
 use super::tls::{ClientTls, ONLY_USERS, has_client_left};
 use super::{ConnectionPermit, Ingress, ServeConnection, shards, tcp};
 use crate::access_log::logins::{LoginLog, RefusedLogin, Secret};
+use crate::log_target;
 use crate::router::stream::Stream;
-
-const LOG_TARGET: &str = "node::proxy::ingress::gateway";
 
 /// The least time between two log lines about refused handshakes of one class.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
@@ -73,7 +72,7 @@ impl ServeConnection for Server {
             // A denied certificate must not cause a dial.
             biased;
             why = ingress.revoked(&client.tls, || client.check()) => {
-                tracing::warn!(target: LOG_TARGET, listen = %ingress.address, ?peer, why, "ended a connection of a user");
+                tracing::warn!(target: log_target::INGRESS, listen = %ingress.address, ?peer, why, "ended a connection of a user");
             }
             () = gateway::serve(socket, &client, ingress.leaving()) => {}
         }
@@ -119,7 +118,7 @@ impl Server {
             .or_insert(Throttle::every(LOG_INTERVAL))
             .record((), Instant::now());
         if let Some(suppressed) = due {
-            tracing::info!(target: LOG_TARGET, listen = %self.ingress.address, ?peer, %error, suppressed, "refused a connection");
+            tracing::info!(target: log_target::INGRESS, listen = %self.ingress.address, ?peer, %error, suppressed, "refused a connection");
         }
     }
 }
@@ -300,7 +299,7 @@ impl Gateway for GatewayClient {
         ingress.count(self.server.kind, None, refused);
         let (stream, _) = dialled.map_err(|error| {
             let trace = error.trace.id();
-            tracing::info!(target: LOG_TARGET, listen = %ingress.address, ?peer, %trace, %error, "refused a connection");
+            tracing::info!(target: log_target::INGRESS, listen = %ingress.address, ?peer, %trace, %error, "refused a connection");
             GatewayError::Target {
                 reason: error.reason,
                 diagnosis: if is_visitor { refusal::text_for_visitors(trace).into()

@@ -21,8 +21,9 @@ use parking_lot::{Mutex, RwLock};
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
-use super::{IngressContext, LOG_TARGET, open_files};
+use super::{IngressContext, open_files};
 use crate::listen::websocket::port::may_conflict;
+use crate::log_target;
 
 /// A connection, with the distance of its port from the first one.
 type Accepted = (u16, io::Result<Box<dyn Socket>>);
@@ -267,7 +268,7 @@ impl<S> Vacated<S> {
             match (self.bind)(context, port.address) {
                 Ok((_, socket)) => port.set(Some(socket)),
                 Err(error) => {
-                    tracing::error!(target: LOG_TARGET, listen = %port.address, %error, "cannot listen again after a rejected reload; free the address and restart the proxy");
+                    tracing::error!(target: log_target::INGRESS, listen = %port.address, %error, "cannot listen again after a rejected reload; free the address and restart the proxy");
                 }
             }
         }

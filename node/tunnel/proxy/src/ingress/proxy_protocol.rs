@@ -12,8 +12,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _};
 
 use super::Ingress;
 use crate::context::metrics::ProxyHeaderResult;
-
-const LOG_TARGET: &str = "node::proxy::ingress::proxy_protocol";
+use crate::log_target;
 
 /// The least time between two warnings of an ingress about headers.
 pub(super) const WARNING_INTERVAL: Duration = Duration::from_secs(60);
@@ -77,7 +76,7 @@ impl Ingress {
                 });
                 if self.header_warnings.lock().should_report(()) {
                     tracing::warn!(
-                        target: LOG_TARGET,
+                        target: log_target::INGRESS,
                         listen = %self.name,
                         "connection from {peer} {error}: enable the PROXY protocol in the load balancer, or remove its address from accept_proxy"
                     );

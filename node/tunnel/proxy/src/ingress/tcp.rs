@@ -16,8 +16,7 @@ use super::tls::{ClientTls, has_client_left};
 use super::{ConnectionPermit, Ingress, ServeConnection, proxy_protocol};
 use crate::context::metrics::RequestEnd;
 use crate::context::metrics::outcomes::Outcome;
-
-const LOG_TARGET: &str = "node::proxy::ingress::tcp";
+use crate::log_target;
 
 pub(super) struct Server {
     ingress: Arc<Ingress>,
@@ -66,11 +65,11 @@ impl ServeConnection for Server {
                         () = forward_to(&self.ingress, None, &backend, socket, identity.unwrap_or(&self.ingress.anonymous), &current) => return,
                     }
                 };
-                tracing::warn!(target: LOG_TARGET, listen = %self.ingress.name, ?peer, why, "ended a connection of a user");
+                tracing::warn!(target: log_target::INGRESS, listen = %self.ingress.name, ?peer, why, "ended a connection of a user");
             }
             Err(error) if has_client_left(&error) => {}
             Err(error) => {
-                tracing::info!(target: LOG_TARGET, listen = %self.ingress.name, ?peer, %error, "TLS with a user failed");
+                tracing::info!(target: log_target::INGRESS, listen = %self.ingress.name, ?peer, %error, "TLS with a user failed");
             }
         }
     }
@@ -118,7 +117,7 @@ pub fn admits(ingress: &Ingress, kind: &str, site: Option<&Site>, socket: &dyn S
     if let Err(why) = checked {
         socket.set_reset_on_close(true);
         ingress.count(kind, None, Some(Reason::NotAllowed));
-        tracing::info!(target: LOG_TARGET, listen = %ingress.name, ?peer, error = format!("the address is {why}"), "refused a connection");
+        tracing::info!(target: log_target::INGRESS, listen = %ingress.name, ?peer, error = format!("the address is {why}"), "refused a connection");
     }
     checked.is_ok()
 }
@@ -154,7 +153,7 @@ pub async fn forward_to(
         None => EarlyBytes::of(&mut *socket),
         Some(Ok(header)) => EarlyBytes::of(&mut *socket).with_header(header),
         Some(Err(error)) => {
-            tracing::warn!(target: LOG_TARGET, listen = %ingress.name, ?peer, %error, "cannot encode a PROXY header");
+            tracing::warn!(target: log_target::INGRESS, listen = %ingress.name, ?peer, %error, "cannot encode a PROXY header");
             return;
         }
     };
@@ -177,7 +176,7 @@ pub async fn forward_to(
         Ok(slot) => slot,
         Err(error) => {
             count(Some(Reason::Overloaded));
-            tracing::info!(target: LOG_TARGET, listen = %ingress.name, ?peer, target = %backend.target, %error, "refused a connection");
+            tracing::info!(target: log_target::INGRESS, listen = %ingress.name, ?peer, target = %backend.target, %error, "refused a connection");
             return;
         }
     };
@@ -192,12 +191,12 @@ pub async fn forward_to(
         }
         Err(error) => {
             count(Some(error.reason));
-            tracing::info!(target: LOG_TARGET, listen = %ingress.name, ?peer, trace = %error.trace.id(), %error, "refused a connection");
+            tracing::info!(target: log_target::INGRESS, listen = %ingress.name, ?peer, trace = %error.trace.id(), %error, "refused a connection");
             return;
         }
     };
     count(None);
     if let Err(error) = ingress.forward(socket, tunnel).await {
-        tracing::debug!(target: LOG_TARGET, listen = %ingress.name, ?peer, trace = %trace.id(), %error, "a connection failed");
+        tracing::debug!(target: log_target::INGRESS, listen = %ingress.name, ?peer, trace = %trace.id(), %error, "a connection failed");
     }
 }

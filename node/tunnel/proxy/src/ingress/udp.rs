@@ -21,9 +21,8 @@ use super::ports::UdpPort;
 use super::revocation::describe_refusal;
 use super::{Ingress, IngressSettings};
 use crate::context::lifecycle::Phase;
+use crate::log_target;
 use crate::router::{DialRequest, FlowVerdict, on_verdict};
-
-const LOG_TARGET: &str = "node::proxy::ingress::udp";
 
 /// The label of this kind in the metrics.
 const KIND: &str = "udp";
@@ -126,7 +125,7 @@ impl Origin {
             && let Some(spec) = spec_of(&ingress.settings())
         {
             let (agent, target) = (&spec.ports.agents, spec.ports.targets.at(self.offset));
-            tracing::info!(target: LOG_TARGET, listen = %ingress.name, peer = %path.remote, %agent, %target, reason = reason.as_str(), %error, suppressed, "refused a flow");
+            tracing::info!(target: log_target::INGRESS, listen = %ingress.name, peer = %path.remote, %agent, %target, reason = reason.as_str(), %error, suppressed, "refused a flow");
         }
     }
 }

@@ -20,8 +20,9 @@ use tokio::time::{Instant, timeout};
 pub use self::table::Usage;
 use self::table::{Occupant, OccupantTable, Position};
 use super::capacity::{ConnectionPermit, IngressFull};
-use super::{Ingress, IngressContext, LOG_TARGET};
+use super::{Ingress, IngressContext};
 use crate::context::source::source_of;
+use crate::log_target;
 use crate::router::stream::room::MakeRoom;
 
 /// The least time between two warnings of an ingress.
@@ -59,7 +60,7 @@ impl Visitors {
         let due = self.warnings.lock().record((), Instant::now());
         if let Some(suppressed) = due {
             tracing::warn!(
-                target: LOG_TARGET,
+                target: log_target::INGRESS,
                 listen = listen.map(tracing::field::display), %client, limit, suppressed,
                 "closed a connection to make room for other visitors, because its address holds over half of a limit; \
                  if it is a load balancer, add it to trusted_proxies or accept_proxy"

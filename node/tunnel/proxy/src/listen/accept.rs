@@ -37,9 +37,8 @@ use crate::clients::users::UserServer;
 use crate::context::lifecycle::{Lifecycle, Phase};
 use crate::context::metrics::{HandshakeRefusal, ProxyMetrics};
 use crate::context::settings::ProxySettings;
+use crate::log_target;
 use crate::peers::Peers;
-
-const LOG_TARGET: &str = "node::proxy::accept";
 
 /// Takes a connection from its first packet to the server for its protocol. All endpoints of a proxy share one
 /// acceptor.
@@ -131,7 +130,7 @@ impl QuicAcceptor {
         let permit = self.admission.try_connect();
         if permit.is_none() {
             tracing::warn!(
-                target: LOG_TARGET,
+                target: log_target::PROXY,
                 %remote, connections_max = self.admission.connections_max,
                 "refused a connection: quic.connections_max is reached"
             );
@@ -164,7 +163,7 @@ impl QuicAcceptor {
                     | HandshakeRefusal::BadCertificate
                     | HandshakeRefusal::WrongKind
                     | HandshakeRefusal::Denied => tracing::warn!(
-                        target: LOG_TARGET,
+                        target: log_target::PROXY,
                         %remote, reason = refusal.as_str(), why,
                         "refused a connection: check that node's certificate with `mesh certs show`"
                     ),
@@ -176,7 +175,7 @@ impl QuicAcceptor {
                     | HandshakeRefusal::Abandoned
                     | HandshakeRefusal::Duplicate
                     | HandshakeRefusal::Overloaded => {
-                        tracing::info!(target: LOG_TARGET, %remote, reason = refusal.as_str(), why, "refused a connection");
+                        tracing::info!(target: log_target::PROXY, %remote, reason = refusal.as_str(), why, "refused a connection");
                     }
                 }
                 return None;
@@ -193,7 +192,7 @@ impl QuicAcceptor {
             Err(error) => {
                 self.metrics.refused(HandshakeRefusal::WrongKind);
                 tracing::warn!(
-                    target: LOG_TARGET,
+                    target: log_target::PROXY,
                     %remote, reason = HandshakeRefusal::WrongKind.as_str(), %error,
                     "refused a connection: check that node's certificate with `mesh certs show`"
                 );
@@ -207,7 +206,7 @@ impl QuicAcceptor {
 
         if let Err(why) = self.settings.check_connection(&connection) {
             self.metrics.refused(HandshakeRefusal::Denied);
-            tracing::warn!(target: LOG_TARGET, %remote, reason = HandshakeRefusal::Denied.as_str(), why, "refused a connection");
+            tracing::warn!(target: log_target::PROXY, %remote, reason = HandshakeRefusal::Denied.as_str(), why, "refused a connection");
             if let CertificateHolder::Identity(identity) = &holder {
                 self.remember_refusal(identity, &why);
             }
@@ -366,7 +365,7 @@ impl QuicAcceptor {
             self.metrics.refused(HandshakeRefusal::Overloaded);
             let connections = self.admission.limit_of(&identity);
             tracing::warn!(
-                target: LOG_TARGET,
+                target: log_target::PROXY,
                 %remote, %identity, connections,
                 "refused a connection: its identity has reached quic.connections_per_identity; check \
                  whether a client reconnects in a loop, or many processes share one certificate"
@@ -398,7 +397,7 @@ impl QuicAcceptor {
 /// Creates the span of a connection. [`QuicAcceptor::serve`] adds the identity, so that each later log line has it.
 pub(crate) fn span(remote: SocketAddr, transport: PacketTransport) -> Span {
     tracing::info_span!(
-        target: LOG_TARGET,
+        target: log_target::PROXY,
         "conn",
         %remote,
         transport = transport.as_str(),

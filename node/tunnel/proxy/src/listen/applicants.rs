@@ -32,9 +32,8 @@ use crate::clients::check;
 use crate::context::metrics::HandshakeRefusal;
 use crate::context::settings::ProxySettings;
 use crate::directory::AgentDirectory;
+use crate::log_target;
 use crate::router::{InboundStream, SearchScope};
-
-const LOG_TARGET: &str = "node::proxy::applicants";
 
 /// The longest duration of an applicant's connection. A client that still waits for the signer connects again.
 const DURATION_MAX: Duration = Duration::from_secs(60);
@@ -143,7 +142,7 @@ impl QuicAcceptor {
 
         self.metrics.refused(refusal);
         tracing::info!(
-            target: LOG_TARGET,
+            target: log_target::PROXY,
             reason = refusal.as_str(),
             why = applicant.restriction(),
             "refused a connection"
@@ -226,7 +225,7 @@ impl ExpiredAgents for ExpiryRecorder {
                 .absent
                 .expired(agent, &self.settings.name, not_after)
         {
-            tracing::warn!(target: LOG_TARGET, %agent, expired = %format_utc(not_after), "an agent with an expired certificate tries to connect");
+            tracing::warn!(target: log_target::PROXY, %agent, expired = %format_utc(not_after), "an agent with an expired certificate tries to connect");
         }
     }
 }

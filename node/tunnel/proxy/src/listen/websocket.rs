@@ -47,8 +47,7 @@ use crate::context::environment::Environment;
 use crate::context::lifecycle::Lifecycle;
 use crate::context::metrics::WebSocketResult;
 use crate::context::settings::ProxySettings;
-
-const LOG_TARGET: &str = "node::proxy::websocket";
+use crate::log_target;
 
 /// The most TCP connections whose client is not authenticated. They also get at most a quarter of the open files.
 const PENDING_MAX: usize = 1024;
@@ -204,7 +203,7 @@ impl WebSocketServer {
     /// Counts and logs a rejected request. `claimed_remote` is its `X-Forwarded-For` header.
     fn reject(&self, result: WebSocketResult, remote: SocketAddr, claimed_remote: Option<&str>) {
         self.count(result);
-        tracing::debug!(target: LOG_TARGET, %remote, claimed_remote, result = result.as_str(), "rejected a WebSocket request");
+        tracing::debug!(target: log_target::PROXY, %remote, claimed_remote, result = result.as_str(), "rejected a WebSocket request");
     }
 
     fn endpoints(&self) -> MutexGuard<'_, BTreeMap<ConnectionToken, WebSocketEndpoint>> {
@@ -227,7 +226,7 @@ async fn next_socket(port: &WebSocketPort, lifecycle: &Lifecycle) -> NodeSocket 
                 }
             }
             Err(error) => {
-                tracing::warn!(target: LOG_TARGET, %error, "cannot accept a TCP connection of a node; is the limit of open files (ulimit -n) reached?");
+                tracing::warn!(target: log_target::PROXY, %error, "cannot accept a TCP connection of a node; is the limit of open files (ulimit -n) reached?");
                 tokio::time::sleep(ACCEPT_PAUSE).await;
             }
         }

@@ -39,8 +39,9 @@ use tracing::Instrument as _;
 
 use super::Peers;
 use super::hello::{PeerError, PeerHandshake};
-use super::maintain::{LOG_TARGET, peer_addresses};
+use super::maintain::peer_addresses;
 use crate::context::lifecycle::Phase;
+use crate::log_target;
 
 /// The wait between attempts to replace a silent connection.
 const SILENT_RETRY: Duration = Duration::from_secs(1);
@@ -290,7 +291,7 @@ impl Peers {
         } = peer;
         let connection = hellos.connection.clone();
         let span = tracing::info_span!(
-            target: LOG_TARGET, "conn", remote = %connection.remote_address(),
+            target: log_target::PEERS, "conn", remote = %connection.remote_address(),
             transport = connection.transport().as_str(), proxy = %hellos.peer.name
         );
         // A certificate can state a final end, at which `enforce` closes the connection. `serve_link` then returns.
@@ -339,7 +340,7 @@ impl Peers {
             (address, usage)
         };
         let addresses: Vec<_> = addresses.into_iter().map(with_usage).collect();
-        tracing::trace!(target: LOG_TARGET, peer = %name, address = list(&addresses), ?reason, is_silent = reason.is_none(), "dialling a replacement for a connection");
+        tracing::trace!(target: log_target::PEERS, peer = %name, address = list(&addresses), ?reason, is_silent = reason.is_none(), "dialling a replacement for a connection");
         self.connect_with_reason(reason, endpoints, &addresses, Some(name))
             .await
             .map_err(|error| format!("{}: {error}", list(&addresses)))
@@ -404,7 +405,7 @@ impl Peers {
                 Some(ReplaceReason::Certificate) => best.outgoing_certificates.is_none(),
             })
         {
-            tracing::trace!(target: LOG_TARGET, peer = %certified, ?reason, "dropping a new connection because an existing one suffices");
+            tracing::trace!(target: log_target::PEERS, peer = %certified, ?reason, "dropping a new connection because an existing one suffices");
             // Closing now could end the connection within the peer's handshake, which the peer would report as
             // abandoned.
             tokio::time::sleep(2 * connection.rtt()).await;

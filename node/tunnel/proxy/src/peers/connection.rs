@@ -39,8 +39,7 @@ use crate::clients::trusted;
 use crate::directory::members::Start;
 use crate::directory::peer_links::{LinkGuard, PeerLink};
 use crate::directory::route_tables;
-
-const LOG_TARGET: &str = "node::proxy::peers::converse";
+use crate::log_target;
 
 /// How long a superfluous connection is kept at least, so that both sides have seen the other one.
 const SUPERFLUOUS_GRACE: Duration = Duration::from_secs(2);
@@ -116,7 +115,7 @@ impl Peers {
         // If the peer has renewed its certificate since the handshake, this marks an outgoing connection for
         // replacement.
         guard.link.check_reported(Some(reported.certificate));
-        tracing::info!(target: LOG_TARGET, peer = %name, epoch, remote = %connection.remote_address(), "connected to a peer");
+        tracing::info!(target: log_target::PEERS, peer = %name, epoch, remote = %connection.remote_address(), "connected to a peer");
         // The list of denied identities may have changed since the hello. Later changes find this connection among the
         // links.
         trusted::enforce_denial(&self.settings, connection);
@@ -148,7 +147,7 @@ impl Peers {
         if guard.remove() {
             self.membership.closed(&name);
         }
-        tracing::info!(target: LOG_TARGET, peer = %name, epoch, %error, "disconnected from a peer");
+        tracing::info!(target: log_target::PEERS, peer = %name, epoch, %error, "disconnected from a peer");
 
         // Close first: the streams of the tasks end with the connection.
         self.close(connection, &error);
@@ -247,7 +246,7 @@ impl Peers {
                 let is_new_report =
                     dead.send_if_modified(|dead| dead.replace(report) != Some(report));
                 if is_new_report {
-                    tracing::trace!(target: LOG_TARGET, peer = %link.name, epoch = link.epoch, later_epoch = later.epoch, "a connection to a later start of the peer replaces this one");
+                    tracing::trace!(target: log_target::PEERS, peer = %link.name, epoch = link.epoch, later_epoch = later.epoch, "a connection to a later start of the peer replaces this one");
                     superfluous_since = Some(Instant::now());
                 } else if superfluous_since
                     .is_some_and(|since| since.elapsed() >= SUPERFLUOUS_GRACE)
@@ -259,13 +258,13 @@ impl Peers {
                 }
             } else if !self.links.is_superfluous(link) {
                 if superfluous_since.is_some() {
-                    tracing::trace!(target: LOG_TARGET, peer = %link.name, dialled_here = link.outgoing_certificates.is_some(), "keeping a connection that was superfluous");
+                    tracing::trace!(target: log_target::PEERS, peer = %link.name, dialled_here = link.outgoing_certificates.is_some(), "keeping a connection that was superfluous");
                 }
                 superfluous_since = None;
             } else if self.links.closes(link) {
                 // Of the two proxies, only the one with the lower name closes a superfluous link.
                 if superfluous_since.is_none() {
-                    tracing::trace!(target: LOG_TARGET, peer = %link.name, dialled_here = link.outgoing_certificates.is_some(), is_silent, "another connection to the peer ranks higher; closing this one when it is idle");
+                    tracing::trace!(target: log_target::PEERS, peer = %link.name, dialled_here = link.outgoing_certificates.is_some(), is_silent, "another connection to the peer ranks higher; closing this one when it is idle");
                 }
                 let since = *superfluous_since.get_or_insert_with(Instant::now);
                 if since.elapsed() >= SUPERFLUOUS_GRACE && connection.streams.is_empty() {
@@ -335,7 +334,7 @@ impl Peers {
         link.connection.count_packets(&self.env.node_metrics);
         if let Err(error) = self.membership.receive(&link.name, datagram) {
             self.env.metrics.gossip_refused.inc();
-            tracing::debug!(target: LOG_TARGET, peer = %link.name, %error, "rejected a gossip packet");
+            tracing::debug!(target: log_target::PEERS, peer = %link.name, %error, "rejected a gossip packet");
         }
     }
 }

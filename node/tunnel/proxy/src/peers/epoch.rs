@@ -15,8 +15,7 @@ use mesh_proto::wire::TakenForDead;
 
 use super::Peers;
 use crate::directory::route_tables::RouteKind;
-
-const LOG_TARGET: &str = "node::proxy::epoch";
+use crate::log_target;
 
 /// How long after its last connection another process of this proxy's name is assumed to be running.
 const DUPLICATE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -83,7 +82,7 @@ impl Peers {
     /// Continues with a higher epoch. Connections to peers end and are opened again.
     fn raise_epoch(&self, epoch: u64) {
         tracing::warn!(
-            target: LOG_TARGET,
+            target: log_target::PEERS,
             own_epoch = self.membership.start().epoch,
             epoch,
             "another start of this proxy had this epoch or a higher one: continuing above it; if it was an earlier start, check the clock of this host"

@@ -24,10 +24,11 @@ use mesh_proto::name::NodeName;
 use parking_lot::Mutex;
 
 pub use self::file::{PastPeer, ProxyHistory};
-use super::{LOG_TARGET, peer_addresses};
+use super::peer_addresses;
 use crate::context::member_state::is_active;
 use crate::context::settings::ProxySettings;
 use crate::directory::members::SharedMembership;
+use crate::log_target;
 
 /// The wait before a write, in which a starting proxy meets most of its peers.
 const WRITE_DELAY: Duration = Duration::from_millis(500);
@@ -51,7 +52,7 @@ impl History {
         let stored = state_dir.and_then(|dir| {
             let warn = |error: &io::Error| {
                 let file = ProxyHistory::path(dir);
-                tracing::warn!(target: LOG_TARGET, file = %file.display(), %error, "cannot read the former peers and sites of this proxy; beginning a new history");
+                tracing::warn!(target: log_target::PEERS, file = %file.display(), %error, "cannot read the former peers and sites of this proxy; beginning a new history");
             };
             ProxyHistory::read(dir).inspect_err(warn).ok()
         });
@@ -149,7 +150,7 @@ impl History {
         };
         let report = |error: Option<&io::Error>| {
             if let Some(error) = error {
-                tracing::warn!(target: LOG_TARGET, %error, "cannot store the former peers and sites of this proxy; retrying every minute");
+                tracing::warn!(target: log_target::PEERS, %error, "cannot store the former peers and sites of this proxy; retrying every minute");
             }
         };
         let owner = self.clone();

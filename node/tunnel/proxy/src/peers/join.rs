@@ -15,8 +15,7 @@ use crate::context::settings::ProxySettings;
 use crate::directory::members::{SharedMembership, Start};
 use crate::directory::peer_links::PeerLinks;
 use crate::directory::route_tables::RouteTable;
-
-const LOG_TARGET: &str = "node::proxy::join";
+use crate::log_target;
 
 /// How long the agents of all peers must be known, with no new peer, before this proxy has joined. The first peer
 /// reports only the members that it knows; further members connect to this proxy when they learn of it.
@@ -65,7 +64,7 @@ impl JoinMonitor {
         // A proxy without configured peers may be the only one.
         if !self.settings.has_peer_denials.is_cancelled() && !config.peers.is_empty() {
             tracing::warn!(
-                target: LOG_TARGET,
+                target: log_target::PEERS,
                 ?deadline,
                 peers = missing.as_ref().map(|peers| peers.join(", ")),
                 "not all deny lists of peers have arrived within proxy.join_deadline: this proxy serves, and may admit revoked certificates until they do"
@@ -81,14 +80,14 @@ impl JoinMonitor {
                 // A proxy without configured peers may be the only one.
                 None if config.peers.is_empty() => {}
                 None => tracing::warn!(
-                    target: LOG_TARGET,
+                    target: log_target::PEERS,
                     ?deadline,
                     "no peer of proxy.peers has been reached within proxy.join_deadline: this proxy serves, but only knows its own agents"
                 ),
                 // All agents are known, but members kept changing, so that `SETTLE` never passed.
                 Some(peers) if peers.is_empty() => {}
                 Some(peers) => tracing::warn!(
-                    target: LOG_TARGET,
+                    target: log_target::PEERS,
                     ?deadline,
                     peers = peers.join(", "),
                     "the agents of these peers are still unknown after proxy.join_deadline: this proxy serves without them; see their addresses in `mesh peers`"

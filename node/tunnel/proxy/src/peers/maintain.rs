@@ -37,8 +37,7 @@ use super::Peers;
 use super::connect::{ClientEndpoints, OutgoingPeer, list};
 use super::hello::PeerError;
 use crate::context::member_state::is_active;
-
-pub(super) const LOG_TARGET: &str = "node::proxy::peers::keep";
+use crate::log_target;
 
 /// The upper bound of the first wait after a failed connection attempt.
 const BACKOFF_FIRST: Duration = Duration::from_millis(500);
@@ -203,7 +202,7 @@ impl Peers {
                     self.serve_outgoing(&endpoints, &address, peer).await;
                 }
                 Err(error) => {
-                    tracing::debug!(target: LOG_TARGET, address = list(&addresses), %error, "a peer cannot be reached");
+                    tracing::debug!(target: log_target::PEERS, address = list(&addresses), %error, "a peer cannot be reached");
                 }
             }
         }
@@ -233,7 +232,7 @@ impl Peers {
                 .into_iter()
                 .find(|known| known.profile.name == name);
             let Some(known) = known else {
-                tracing::trace!(target: LOG_TARGET, peer = %name, "no longer dialling a member that the mesh has forgotten");
+                tracing::trace!(target: log_target::PEERS, peer = %name, "no longer dialling a member that the mesh has forgotten");
                 return;
             };
             let addresses = advertised(&known.profile);
@@ -241,7 +240,7 @@ impl Peers {
             let needs_no_attempt =
                 is_connected || known.state == MemberState::Left || addresses.is_empty();
             if needs_no_attempt {
-                tracing::trace!(target: LOG_TARGET, peer = %name, is_connected, state = ?known.state, addresses = addresses.len(), "not dialling a member");
+                tracing::trace!(target: log_target::PEERS, peer = %name, is_connected, state = ?known.state, addresses = addresses.len(), "not dialling a member");
                 due = None;
             } else if due.is_none() {
                 // `attempts()` counts the waits since the last success, so 0 means the first attempt.
@@ -249,7 +248,7 @@ impl Peers {
                     0 if lets_peer_connect_first => CONNECT_DELAY,
                     _ => attempts.wait(),
                 };
-                tracing::trace!(target: LOG_TARGET, peer = %name, ?wait, lets_peer_dial_first = lets_peer_connect_first, backoff_step = attempts.backoff.attempts(), "scheduled the dial of a member");
+                tracing::trace!(target: log_target::PEERS, peer = %name, ?wait, lets_peer_dial_first = lets_peer_connect_first, backoff_step = attempts.backoff.attempts(), "scheduled the dial of a member");
                 due = Some(Instant::now() + wait);
             }
             tokio::select! {
@@ -266,7 +265,7 @@ impl Peers {
                 attempts.backoff.next_delay();
             }
 
-            tracing::trace!(target: LOG_TARGET, peer = %name, address = list(&addresses), "dialling a member");
+            tracing::trace!(target: log_target::PEERS, peer = %name, address = list(&addresses), "dialling a member");
             match self.connect_any(&endpoints, &addresses, Some(&name)).await {
                 Ok(peer) => {
                     attempts.succeeded();
@@ -318,7 +317,7 @@ impl Peers {
                 }
             };
 
-            tracing::trace!(target: LOG_TARGET, address, ?wait, backoff_step = attempts.backoff.attempts(), "scheduled the next dial of a configured address");
+            tracing::trace!(target: log_target::PEERS, address, ?wait, backoff_step = attempts.backoff.attempts(), "scheduled the next dial of a configured address");
             let next_attempt = tokio::time::sleep(wait);
             tokio::pin!(next_attempt);
             let mut links = self.links.changes();
@@ -338,7 +337,7 @@ impl Peers {
                     self.links.all().is_empty() || !once_connected.iter().all(is_connected);
                 if has_lost_a_peer && wait > BACKOFF_MAX {
                     let soon = attempts.wait();
-                    tracing::trace!(target: LOG_TARGET, address, wait = ?soon, "dialling a configured address sooner because a peer is not connected");
+                    tracing::trace!(target: log_target::PEERS, address, wait = ?soon, "dialling a configured address sooner because a peer is not connected");
                     self.lifecycle
                         .cut
                         .run_until_cancelled(tokio::time::sleep(soon))
@@ -400,7 +399,7 @@ impl Peers {
         // An address whose proxy is connected is tried again, because it may be a load balancer with further proxies
         // behind it. Skip it only if a proxy advertises it as its own.
         resolved.retain(|remote| !(is_connected(remote) && self.is_advertised(address, remote)));
-        tracing::trace!(target: LOG_TARGET, address, remotes = resolved.len(), fresh, "chose the resolved addresses that may lead to an unconnected proxy");
+        tracing::trace!(target: log_target::PEERS, address, remotes = resolved.len(), fresh, "chose the resolved addresses that may lead to an unconnected proxy");
 
         let attempt = |remote: Remote| async move {
             let outcome = self.connect(endpoints, remote.clone(), fresh).await;
@@ -431,7 +430,7 @@ impl Peers {
                     });
                 }
                 Err(PeerError::Itself) => {
-                    tracing::debug!(target: LOG_TARGET, address, %remote, "this address of proxy.peers is this proxy itself");
+                    tracing::debug!(target: log_target::PEERS, address, %remote, "this address of proxy.peers is this proxy itself");
                     proxy_at.insert(remote, own.clone());
                     result = Ok(*result.as_ref().unwrap_or(&SeedResult::Known));
                 }
@@ -441,7 +440,7 @@ impl Peers {
                 }
                 Err(error) if result.is_err() => result = Err(error),
                 Err(error) => {
-                    tracing::debug!(target: LOG_TARGET, address, %remote, %error, "a peer cannot be reached");
+                    tracing::debug!(target: log_target::PEERS, address, %remote, %error, "a peer cannot be reached");
                 }
             }
         };
@@ -523,7 +522,7 @@ impl<'a> RetryState<'a> {
         let message = error.to_string();
         if error.is_normal_close() || self.peers.lifecycle.cut.is_cancelled() {
             tracing::debug!(
-                target: LOG_TARGET,
+                target: log_target::PEERS,
                 peer = peer_or_address,
                 address,
                 "the connection to a peer ended: {message}"
@@ -532,7 +531,7 @@ impl<'a> RetryState<'a> {
         }
         if self.warnings.should_report(message.clone()) {
             tracing::warn!(
-                target: LOG_TARGET,
+                target: log_target::PEERS,
                 peer = peer_or_address,
                 address,
                 "no connection to a peer; retrying: {message}"

@@ -34,8 +34,7 @@ use super::Peers;
 use crate::directory::absent::DisconnectCause;
 use crate::directory::peer_links::PeerLink;
 use crate::directory::route_tables::{RouteKind, RouteReader, RouteTable};
-
-const LOG_TARGET: &str = "node::proxy::routing";
+use crate::log_target;
 
 /// How long changes of the own routes are collected before gossip announces them. Peers receive each change at
 /// once on their streams; gossip only lets them detect a missed one.
@@ -129,7 +128,7 @@ impl Peers {
                 while !self.links.is_superfluous(&link) {
                     links.changed().await;
                 }
-                tracing::trace!(target: LOG_TARGET, peer = %link.name, ?kind, dialled_here = link.outgoing_certificates.is_some(), "no longer reading routes on a replaced connection");
+                tracing::trace!(target: log_target::PEERS, peer = %link.name, ?kind, dialled_here = link.outgoing_certificates.is_some(), "no longer reading routes on a replaced connection");
             };
             let error = tokio::select! {
                 biased;
@@ -145,7 +144,7 @@ impl Peers {
                 // The copy may be wrong. Without it, the next stream begins with a snapshot.
                 routing.forget(&link.name);
             }
-            tracing::debug!(target: LOG_TARGET, peer = %link.name, %error, "reading a peer's routes again");
+            tracing::debug!(target: log_target::PEERS, peer = %link.name, %error, "reading a peer's routes again");
             tokio::time::sleep(RETRY).await;
         }
     }
@@ -163,7 +162,7 @@ impl Peers {
             .copy_head(&link.name)
             .filter(|head| head.epoch == link.epoch)
             .map(Head::position);
-        tracing::trace!(target: LOG_TARGET, peer = %link.name, kind = ?routing.kind, ?have, "requesting the routes of a peer");
+        tracing::trace!(target: log_target::PEERS, peer = %link.name, kind = ?routing.kind, ?have, "requesting the routes of a peer");
         let open = routing.kind.open(OpenRoutes {
             have,
             ext: Vec::new(),
@@ -205,11 +204,11 @@ impl Peers {
             };
 
             if let RoutesFrame::Snapshot(snapshot) = &frame {
-                tracing::trace!(target: LOG_TARGET, peer = %link.name, kind = ?routing.kind, sequence = snapshot.sequence, rows = snapshot.count, "the peer sends a snapshot of its routes instead of deltas");
+                tracing::trace!(target: log_target::PEERS, peer = %link.name, kind = ?routing.kind, sequence = snapshot.sequence, rows = snapshot.count, "the peer sends a snapshot of its routes instead of deltas");
                 snapshots.next().await;
             }
             if let RoutesFrame::Delta(delta) = &frame {
-                tracing::trace!(target: LOG_TARGET, peer = %link.name, kind = ?routing.kind, from = delta.from, to = delta.to, "the peer sends a delta of its routes");
+                tracing::trace!(target: log_target::PEERS, peer = %link.name, kind = ?routing.kind, from = delta.from, to = delta.to, "the peer sends a delta of its routes");
             }
             if let Some(wrong_kind) = routing.kind.wrong_kind(&frame) {
                 return Err(RoutesError::WrongKind(wrong_kind));
@@ -271,7 +270,7 @@ impl Peers {
             result = read_confirmations(&reader, recv) => result,
             result = self.send_rows(&reader, send) => result,
         };
-        tracing::debug!(target: LOG_TARGET, peer = %link.name, %error, "a peer stopped reading the routes of this proxy");
+        tracing::debug!(target: log_target::PEERS, peer = %link.name, %error, "a peer stopped reading the routes of this proxy");
     }
 
     /// Sends the frames that `reader` lacks, and then those of each change, until the stream fails.

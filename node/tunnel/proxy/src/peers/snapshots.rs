@@ -44,8 +44,7 @@ use crate::context::environment::Environment;
 use crate::context::lifecycle::{Closure, Lifecycle};
 use crate::context::settings::ProxySettings;
 use crate::directory::peer_links::PeerLinks;
-
-const LOG_TARGET: &str = "node::proxy::follow";
+use crate::log_target;
 
 const SAVE_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -115,7 +114,7 @@ impl State {
 pub(crate) fn open_saved(config: &mut ProxySpec, now: i64) -> Option<SavedSnapshot> {
     let file = SavedSnapshot::path(config.state_dir.as_deref()?);
     let saved = SavedSnapshot::read(&file).inspect_err(|error| {
-        tracing::warn!(target: LOG_TARGET, file = %file.display(), %error, "cannot read the saved snapshot; continuing without it");
+        tracing::warn!(target: log_target::PEERS, file = %file.display(), %error, "cannot read the saved snapshot; continuing without it");
     });
     let mut saved = saved.ok()??;
     if let Some(copy) = &saved.copy
@@ -192,7 +191,7 @@ impl Snapshots {
                 biased;
                 () = tokio::time::sleep_until(deadline), if is_starting => {
                     self.state.lock().is_starting = false;
-                    tracing::warn!(target: LOG_TARGET, "within proxy.join_deadline, no proxy has confirmed that the shared config is the newest; no longer waiting");
+                    tracing::warn!(target: log_target::PEERS, "within proxy.join_deadline, no proxy has confirmed that the shared config is the newest; no longer waiting");
                 }
                 () = own.changed() => {}
                 () = peers.changed() => {}
@@ -222,7 +221,7 @@ impl Snapshots {
         let file = StateFileWriter::new(SavedSnapshot::path(&state_dir), SAVE_RETRY_INTERVAL);
         let report = |error: Option<&std::io::Error>| {
             if let Some(error) = error {
-                tracing::warn!(target: LOG_TARGET, %error, "cannot save the snapshot of the shared config, which is in force; retrying");
+                tracing::warn!(target: log_target::PEERS, %error, "cannot save the snapshot of the shared config, which is in force; retrying");
             }
             self.save_error.replace(error.map(ToString::to_string));
         };
@@ -284,7 +283,7 @@ impl Snapshots {
             // version of the config, and this empty edit raises the version.
             self.settings.config.edit(|_| {});
             if let Some(closure @ (Closure::NoCopy | Closure::Behind)) = closure {
-                tracing::warn!(target: LOG_TARGET, "{closure}");
+                tracing::warn!(target: log_target::PEERS, "{closure}");
             }
         }
     }

@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::Peers;
 use super::connect::{ClientEndpoints, list};
-use super::maintain::LOG_TARGET;
+use crate::log_target;
 use crate::peers::history::PastPeer;
 
 /// The time between attempts. A new one starts while earlier ones still run, because a handshake repeats its packets
@@ -68,7 +68,7 @@ impl Peers {
             if is_any_missing && due <= Instant::now() {
                 due = Instant::now() + INTERVAL;
                 turn = turn.wrapping_add(1);
-                tracing::trace!(target: LOG_TARGET, is_source_missing = missing_source.is_some(), missing_followers = missing_followers.len(), "dialling the source or the followers without backoff");
+                tracing::trace!(target: log_target::PEERS, is_source_missing = missing_source.is_some(), missing_followers = missing_followers.len(), "dialling the source or the followers without backoff");
                 if let Some(source) = &missing_source {
                     self.try_source(&endpoints, source, turn, &mut tasks);
                 }
@@ -172,7 +172,7 @@ impl Peers {
                     peers.serve_outgoing(&endpoints, &address, peer).await;
                 }
                 Some(Err(error)) => {
-                    tracing::debug!(target: LOG_TARGET, address = list(&addresses), %error, "a peer cannot be reached");
+                    tracing::debug!(target: log_target::PEERS, address = list(&addresses), %error, "a peer cannot be reached");
                 }
                 None => {}
             }

@@ -25,8 +25,7 @@ use super::balance::Balancer;
 use super::hop::find::HopFinder;
 use super::{Condition, DialRequest, FailedDial, NextHop, SearchScope, StreamRoute};
 use crate::directory::AgentDirectory;
-
-const LOG_TARGET: &str = "node::proxy::router";
+use crate::log_target;
 
 /// The longest wait for the answers on other hops. After it the hops are listed again, so that new ones are asked too.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -87,7 +86,7 @@ impl Failover {
         let revision = || self.directory.changes.revision(agent);
         loop {
             hop.silence(agent).await;
-            tracing::trace!(target: LOG_TARGET, trace = %request.trace.id(), %agent, %hop, "the hop of an open stream is silent; probing other hops");
+            tracing::trace!(target: log_target::ROUTER, trace = %request.trace.id(), %agent, %hop, "the hop of an open stream is silent; probing other hops");
 
             let before = revision();
             let is_stranded = || route.is_silent() || (is_http_via_peer && revision() != before);
@@ -96,7 +95,7 @@ impl Failover {
                 let answering = Box::pin(self.first_to_answer(agent, request, scope, others)).await;
                 // The old hop may have recovered during the probes, and the stream then stays.
                 if let Some(answering) = answering.filter(|_| is_stranded()) {
-                    tracing::trace!(target: LOG_TARGET, trace = %request.trace.id(), %agent, %hop, %answering, "an agent answered on another hop; failing over");
+                    tracing::trace!(target: log_target::ROUTER, trace = %request.trace.id(), %agent, %hop, %answering, "an agent answered on another hop; failing over");
                     let refusal = hop.refusal(&DialFailure::Silent, request.deadline);
                     return (answering != *agent)
                         .then(|| request.error(refusal.reason, refusal.diagnosis));

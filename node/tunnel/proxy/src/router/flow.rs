@@ -17,8 +17,7 @@ use mesh_proto::target::DialTarget;
 
 use super::failover::Failover;
 use super::{DialRequest, FlowVerdict, LoadGuard, SearchScope, StreamRoute, on_verdict};
-
-const LOG_TARGET: &str = "node::proxy::router::flow";
+use crate::log_target;
 
 /// A flow whose dial has succeeded.
 pub(crate) struct DialledFlow {
@@ -65,7 +64,7 @@ impl DialledFlow {
                 } else if verdict == FlowVerdict::Refused
                     && let Some(pause) = usage.pause(agent, &target)
                 {
-                    tracing::info!(target: LOG_TARGET, %agent, %target, %error, ?pause, "pausing an agent that failed");
+                    tracing::info!(target: log_target::ROUTER, %agent, %target, %error, ?pause, "pausing an agent that failed");
                 }
             });
         }

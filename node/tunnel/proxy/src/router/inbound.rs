@@ -39,8 +39,7 @@ use super::extensions::{DialExtensions, Neighbour};
 use super::stream::Stream;
 use super::{DialEntry, DialRequest, FailedDial, Router, SearchScope};
 use crate::context::lifecycle::{Lifecycle, Phase};
-
-const LOG_TARGET: &str = "node::proxy::inbound";
+use crate::log_target;
 
 /// A stream whose first frame has not been answered yet.
 ///
@@ -95,7 +94,7 @@ impl<'a> InboundStream<'a> {
                 ),
             )),
             Ok(Err(FrameError::Wire(error))) => {
-                tracing::info!(target: LOG_TARGET, who, %error, "a malformed request");
+                tracing::info!(target: log_target::ROUTER, who, %error, "a malformed request");
                 Err((
                     Reason::Internal,
                     format!("the request is malformed: {error}"),
@@ -281,7 +280,7 @@ impl<'a> InboundStream<'a> {
             biased;
             dialled = router.dial(&request, scope, None) => dialled,
             () = send.stopped() => {
-                tracing::debug!(target: LOG_TARGET, who, agent = %request.agent, trace = %request.trace.id(), "the client cancelled a dial");
+                tracing::debug!(target: log_target::ROUTER, who, agent = %request.agent, trace = %request.trace.id(), "the client cancelled a dial");
                 return;
             }
         };
@@ -339,7 +338,7 @@ impl<'a> InboundStream<'a> {
                     },
                 };
                 if let Err(error) = forwarded {
-                    tracing::debug!(target: LOG_TARGET, who, trace = %request.trace.id(), %error, "a stream failed");
+                    tracing::debug!(target: log_target::ROUTER, who, trace = %request.trace.id(), %error, "a stream failed");
                 }
             }
             Err(error) => {

@@ -32,8 +32,7 @@ use super::{DialRequest, JournalEntry, Refusal, SearchScope};
 use crate::context::metrics::Path;
 use crate::context::settings::ProxySettings;
 use crate::directory::AgentDirectory;
-
-const LOG_TARGET: &str = "node::proxy::router";
+use crate::log_target;
 
 /// Connects a dial to its agent, through the first hop that leads there.
 ///
@@ -77,7 +76,7 @@ impl Searcher {
         // A proxy that has just started does not know the agents of its peers yet, and would report them as missing.
         if scope == SearchScope::Mesh && !request.extensions.is_probe && self.join_wait.is_joining()
         {
-            tracing::trace!(target: LOG_TARGET, trace = %request.trace.id(), agent = %name, "still joining; waiting until the agent is known");
+            tracing::trace!(target: log_target::ROUTER, trace = %request.trace.id(), agent = %name, "still joining; waiting until the agent is known");
             let is_known = || self.directory.is_connected(name);
             Box::pin(self.join_wait.until_known(request.deadline, is_known)).await;
         }
@@ -115,7 +114,7 @@ impl Searcher {
                 .finder
                 .query_peers(name, &search.tried, search.until)
                 .await;
-            tracing::trace!(target: LOG_TARGET, trace = %request.trace.id(), agent = %name, holder = found.as_ref().map(|link| link.name.as_str()), "looked for a peer that holds the agent");
+            tracing::trace!(target: log_target::ROUTER, trace = %request.trace.id(), agent = %name, holder = found.as_ref().map(|link| link.name.as_str()), "looked for a peer that holds the agent");
             if let Some(journal) = &request.journal {
                 journal.record(JournalEntry::QueriedPeers {
                     peers: peers.saturating_sub(search.tried.len()),

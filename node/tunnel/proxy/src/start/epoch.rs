@@ -14,9 +14,8 @@ use tokio_util::sync::CancellationToken;
 
 use crate::directory::absent::file::AgentsFile;
 use crate::directory::members::Start;
+use crate::log_target;
 use crate::peers::history::ProxyHistory;
-
-const LOG_TARGET: &str = "node::proxy::epoch";
 
 /// The interval between attempts to write the state directory after a failure.
 const RETRY: Duration = Duration::from_secs(60);
@@ -28,7 +27,7 @@ pub(crate) fn open_default(config: &ProxySpec, rng: &mut dyn Rng) -> Option<Stat
     let records = [AgentsFile::path(path), ProxyHistory::path(path)];
     StateDir::open_default(path, &config.common.credentials, &records, rng)
         .inspect_err(|error| {
-            tracing::info!(target: LOG_TARGET, %error, "running without the default state directory: agents may take longer to notice the next restart");
+            tracing::info!(target: log_target::PEERS, %error, "running without the default state directory: agents may take longer to notice the next restart");
         })
         .ok()
 }
@@ -49,12 +48,14 @@ pub(crate) fn store(directory: &mut StateDir, epoch: u64, problem: &Live<Option<
     }
     match failure {
         Some(error) => tracing::warn!(
-            target: LOG_TARGET,
+            target: log_target::PEERS,
             %error,
             remedy = error.remedy(),
             "the state of this proxy cannot be stored: agents may take longer to notice its next restart"
         ),
-        None => tracing::info!(target: LOG_TARGET, "the state of this proxy is stored again"),
+        None => {
+            tracing::info!(target: log_target::PEERS, "the state of this proxy is stored again")
+        }
     }
     problem.replace(now);
 }
@@ -87,7 +88,7 @@ pub(crate) async fn store_changes(
         match stored.await {
             Ok(returned) => directory = returned,
             Err(error) => {
-                tracing::error!(target: LOG_TARGET, %error, "storing the state of this proxy failed: this is a defect of the program");
+                tracing::error!(target: log_target::PEERS, %error, "storing the state of this proxy failed: this is a defect of the program");
                 return;
             }
         }

@@ -12,8 +12,7 @@ use tokio::time::Instant;
 
 use super::reload::ProxyReload;
 use crate::directory::peer_links::{PeerLink, PeerLinks};
-
-const LOG_TARGET: &str = "node::proxy::follow";
+use crate::log_target;
 
 /// The delays before the same snapshot is tried again. A port that it needs may have become free.
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(60));
@@ -102,7 +101,7 @@ impl ProxyReload {
         match &applied {
             Ok(changed) => {
                 let (source, number) = (&link.name, snapshot.lineage.number());
-                tracing::info!(target: LOG_TARGET, %source, number, changed = listed(changed), "applied a snapshot of the shared config");
+                tracing::info!(target: log_target::PEERS, %source, number, changed = listed(changed), "applied a snapshot of the shared config");
             }
             Err(_) => {
                 let limit =
@@ -122,7 +121,7 @@ impl ProxyReload {
         let mut new =
             combined.map_err(|errors| Rejection::from_errors(&errors).reason().to_owned())?;
         for warning in &new.sharing.tolerated {
-            tracing::warn!(target: LOG_TARGET, "{warning}");
+            tracing::warn!(target: log_target::PEERS, "{warning}");
         }
         // These can change without a reload.
         let running = self.settings.config();
@@ -139,7 +138,7 @@ impl ProxyReload {
     fn apply_removals(&self, files: &SharedFiles) -> AuthFiles {
         let removals = AuthFiles::in_snapshot(self.settings.config().auth_files(), files);
         if let Err(error) = self.limit_auth(&removals) {
-            tracing::error!(target: LOG_TARGET, %error, "cannot apply the removals from tokens_file and client_ca; restart the node");
+            tracing::error!(target: log_target::PEERS, %error, "cannot apply the removals from tokens_file and client_ca; restart the node");
         }
         removals
     }

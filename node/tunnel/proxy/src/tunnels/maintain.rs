@@ -18,9 +18,8 @@ use super::inbound::TunnelStreamHandler;
 use super::{TunnelState, denials};
 use crate::context::lifecycle::Lifecycle;
 use crate::context::settings::ProxySettings;
+use crate::log_target;
 use crate::router::Router;
-
-const LOG_TARGET: &str = "node::proxy::tunnels::keep";
 
 /// How long a new pool must have all its connections before the former one is closed. The delay is
 /// needed because only the first connection brings the list of proxies, and with it the intended number.
@@ -76,7 +75,7 @@ impl PoolStatus {
         let since = match &snapshot.blocked {
             Some((before, since)) if *before == why => *since,
             Some(_) | None => {
-                tracing::warn!(target: LOG_TARGET, why, "cannot connect a tunnel");
+                tracing::warn!(target: log_target::TUNNELS, why, "cannot connect a tunnel");
                 Instant::now()
             }
         };

@@ -14,8 +14,7 @@ use tokio::sync::watch;
 use super::maintain::{self, PoolSpec, PoolStatus, TunnelContext};
 use super::{TunnelRunner, TunnelState};
 use crate::context::lifecycle::Phase;
-
-const LOG_TARGET: &str = "node::proxy::tunnels::pools";
+use crate::log_target;
 
 /// The maximum number of tunnels of a proxy. Further ones, in the order of names, are not kept.
 const TUNNELS_MAX: usize = 16_384;
@@ -50,7 +49,7 @@ impl Tunnels {
         }
         if surplus > 0 {
             tracing::error!(
-                target: LOG_TARGET,
+                target: log_target::TUNNELS,
                 surplus,
                 "there are more than {TUNNELS_MAX} tunnel resources, the limit of a proxy; the last ones in the order of names are not kept"
             );
@@ -93,7 +92,7 @@ impl Tunnels {
             maintainers.retain(|cluster, maintainer| {
                 let stays = specs.contains_key(cluster);
                 if !stays {
-                    tracing::info!(target: LOG_TARGET, %cluster, "leaving a tunnel");
+                    tracing::info!(target: log_target::TUNNELS, %cluster, "leaving a tunnel");
                     maintainer.send_replace(None);
                     self.lock().remove(cluster);
                 }
@@ -108,7 +107,7 @@ impl Tunnels {
                     });
                     continue;
                 }
-                tracing::info!(target: LOG_TARGET, %cluster, addresses = spec.addresses.join(","), connections = spec.connections, "keeping a tunnel");
+                tracing::info!(target: log_target::TUNNELS, %cluster, addresses = spec.addresses.join(","), connections = spec.connections, "keeping a tunnel");
                 let (maintainer, specs) = watch::channel(Some(spec));
                 let status = Arc::new(PoolStatus::default());
                 self.lock().insert(cluster.clone(), status.clone());

@@ -19,8 +19,7 @@ use tokio::time::Instant;
 use super::gauges::{Errors, Gauges};
 use super::{INVALID, TunnelRunner, TunnelState};
 use crate::context::metrics::StoreOperation;
-
-const LOG_TARGET: &str = "node::proxy::tunnels::resources";
+use crate::log_target;
 
 /// The maximum number of invalid or failing tunnels among the problems of a proxy.
 const PROBLEMS_MAX: usize = 20;
@@ -173,7 +172,7 @@ impl Resources {
             }
             Err(why) => {
                 tracing::warn!(
-                    target: LOG_TARGET,
+                    target: log_target::TUNNELS,
                     key, %why,
                     "the stored value is not a valid tunnel; an existing tunnel stays as it was"
                 );
@@ -206,19 +205,19 @@ impl Resources {
         match (now, outage) {
             (Freshness::Stale { error, .. }, _) => match error {
                 Some(error) if outage.is_some() => {
-                    tracing::debug!(target: LOG_TARGET, store, %error, "the store of tunnels fails with another error");
+                    tracing::debug!(target: log_target::TUNNELS, store, %error, "the store of tunnels fails with another error");
                 }
                 Some(error) => {
-                    tracing::warn!(target: LOG_TARGET, store, %error, "the store of tunnels cannot be read: tunnels stay as they are; retrying");
+                    tracing::warn!(target: log_target::TUNNELS, store, %error, "the store of tunnels cannot be read: tunnels stay as they are; retrying");
                 }
                 None => {}
             },
             (Freshness::UpToDate, Some(outage)) => {
-                tracing::info!(target: LOG_TARGET, store, ?outage, "the store of tunnels can be read again");
+                tracing::info!(target: log_target::TUNNELS, store, ?outage, "the store of tunnels can be read again");
             }
             (Freshness::UpToDate, None) if before == now => {}
             (Freshness::UpToDate, None) => {
-                tracing::debug!(target: LOG_TARGET, store, "read the store of tunnels");
+                tracing::debug!(target: log_target::TUNNELS, store, "read the store of tunnels");
             }
         }
     }

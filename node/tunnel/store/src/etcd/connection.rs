@@ -20,9 +20,8 @@ use tokio_util::sync::CancellationToken;
 
 use super::failure::{AttemptError, classify};
 use super::to_revision;
+use crate::log_target;
 use crate::{Entry, EtcdUrl, Password, StoreError, TlsFiles};
-
-const LOG_TARGET: &str = "node::store::etcd::connection";
 
 /// The time for connecting to one member.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -173,7 +172,7 @@ impl EtcdConnection {
                 }
             };
             let endpoint = self.endpoint(member);
-            tracing::debug!(target: LOG_TARGET, store = ?self, endpoint, what, "a member of the store failed a request");
+            tracing::debug!(target: log_target::STORE, store = ?self, endpoint, what, "a member of the store failed a request");
             any_responsive |= is_responsive;
             left_in_round -= 1;
             let is_exhausted = left_in_round == 0 && !any_responsive;
@@ -199,7 +198,7 @@ impl EtcdConnection {
     ) {
         if let Err((member, failure)) = self.attempt(Instant::now() + ATTEMPT_TIMEOUT, work).await {
             let endpoint = self.endpoint(member);
-            tracing::debug!(target: LOG_TARGET, store = ?self, endpoint, ?failure, "a member of the store failed a cleanup request");
+            tracing::debug!(target: log_target::STORE, store = ?self, endpoint, ?failure, "a member of the store failed a cleanup request");
         }
     }
 

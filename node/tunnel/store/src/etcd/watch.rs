@@ -8,6 +8,7 @@ use mesh_io::net::BoxFuture;
 
 use super::connection::EtcdConnection;
 use super::{end_of_prefix, header_revision, to_revision};
+use crate::log_target;
 use crate::{Event, Revision, StoreError, Watch};
 
 /// The maximum size of a response, in bytes. etcd sends up to 1,000 revisions at once.
@@ -174,7 +175,7 @@ impl Watch for EtcdWatch {
                     Ok(None) => StoreError::unreachable("the watch has ended"),
                     Err(error) => StoreError::unreachable(error.to_string()),
                 };
-                tracing::debug!(target: "node::store::etcd::watch", store = ?connection, error = %broken, "a watch broke; resuming it at another member");
+                tracing::debug!(target: log_target::STORE, store = ?connection, error = %broken, "a watch broke; resuming it at another member");
                 self.stream = None;
                 connection.select_next_member(member);
                 if std::mem::replace(&mut self.is_resumed, true) {

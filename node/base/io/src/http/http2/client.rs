@@ -28,6 +28,7 @@ use crate::http::executor::TrackedExecutor;
 use crate::http::hop_by_hop;
 use crate::http::idle::IdleTimer;
 use crate::http::target_io::TargetIo;
+use crate::log_target;
 
 /// The maximum number of concurrent requests on a connection, unless the target permits fewer.
 pub const REQUESTS_MAX: u32 = 100;
@@ -308,6 +309,6 @@ async fn drive<T>(
         idle.closed();
     }
     if let Err(error) = ended {
-        tracing::debug!(target: "node::http::http2::client", %error, "a connection to a target failed");
+        tracing::debug!(target: log_target::HTTP, %error, "a connection to a target failed");
     }
 }

@@ -29,6 +29,7 @@ use crate::intercepts::split::Session as _;
 use crate::kubernetes::client::{Client, HANDSHAKE_TIMEOUT, KubernetesError};
 use crate::kubernetes::ephemeral::{self, Wanted};
 use crate::kubernetes::exec::Exec;
+use crate::log_target;
 use crate::remedy::{Installer, Remedy};
 use crate::tap::channel::{self, STREAM_WINDOW_BYTES, STREAMS_MAX, WINDOW_BYTES};
 use crate::tap::plan::{
@@ -118,7 +119,7 @@ impl PodChannel {
                 Err(error) => self.explain(&error),
             };
             if why != logged && self.assignment.borrow().needs_tap() {
-                tracing::warn!(target: "node::agent::kubernetes::taps::channel", namespace = %self.namespace, pod = assignment.pod, why, "cannot reach the tap of a pod; retrying");
+                tracing::warn!(target: log_target::KUBERNETES, namespace = %self.namespace, pod = assignment.pod, why, "cannot reach the tap of a pod; retrying");
                 logged.clone_from(&why);
             }
             self.update(|state| {

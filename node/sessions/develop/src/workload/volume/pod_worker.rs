@@ -20,6 +20,7 @@ use super::rights::MountKey;
 use super::worker::WorkerSettings;
 use super::{Developer, RETENTION, RequestError, offer};
 use crate::kubernetes::{Exec, FilesError, exec_files};
+use crate::log_target;
 use crate::remedy::Remedy;
 
 /// The longest start. Sessions wait 10 s, and would report no reason.
@@ -172,7 +173,7 @@ impl PodWorker {
                 why = relay => why,
                 Err(error) = forward(socket, queue) => error.to_string(),
             };
-            tracing::debug!(target: "node::agent::workload::volume::pod_worker", why, "the worker of a volume has ended");
+            tracing::debug!(target: log_target::WORKLOAD, why, "the worker of a volume has ended");
         });
         Ok(Self {
             storage,

@@ -19,6 +19,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::files::VolumeFiles;
 use super::pod_worker::PodWorker;
+use crate::log_target;
 use crate::workload::{IdleEnd, REQUEST_TIMEOUT, beside, close};
 
 /// The most requests that a thread executes at a time.
@@ -57,7 +58,7 @@ impl VolumeStream {
             {
                 Ok(()) => close(socket, forwarding, REQUEST_TIMEOUT).await,
                 Err(error) => {
-                    tracing::debug!(target: "node::agent::workload::volume::stream", %error, "a stream of a volume failed");
+                    tracing::debug!(target: log_target::WORKLOAD, %error, "a stream of a volume failed");
                 }
             }
         };

@@ -35,8 +35,9 @@ use mesh_proto::target::IpProtocol;
 use mesh_proto::wire::{Answer, Opened, ResumeAnswer, ResumeId, ResumeTicket};
 use tokio::time::Instant;
 
+use super::NewStream;
 use super::table::{NewPath, StreamEntry};
-use super::{LOG_TARGET, NewStream};
+use crate::log_target;
 use crate::serve::ServeContext;
 use crate::serve::access::AccessEntry;
 use crate::serve::revocation::stream_revoked;
@@ -245,7 +246,7 @@ impl ServedStream {
                 .metrics
                 .unresumed_streams
                 .inc_by(is_unresumed.into());
-            tracing::debug!(target: LOG_TARGET, %error, "a stream failed");
+            tracing::debug!(target: log_target::AGENT, %error, "a stream failed");
         }
     }
 

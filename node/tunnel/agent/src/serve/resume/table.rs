@@ -28,8 +28,8 @@ use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::LOG_TARGET;
 use super::chosen_ids::ChosenIds;
+use crate::log_target;
 use crate::serve::ServedDial;
 use crate::serve::revocation::Reached;
 
@@ -170,7 +170,7 @@ impl ResumableStreams {
         let due = self.limit_warnings.lock().record((), Instant::now());
         if let Some(suppressed) = due {
             tracing::warn!(
-                target: LOG_TARGET, %principal, streams_max, suppressed,
+                target: log_target::AGENT, %principal, streams_max, suppressed,
                 "reset a stream, because too many of its principal wait for a path; raise quic.streams_max"
             );
         }

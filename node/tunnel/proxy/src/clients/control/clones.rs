@@ -16,9 +16,7 @@ use mesh_link::observe::problems::listed;
 use super::{AgentServer, ControlStream};
 use crate::directory::agent_connection::AgentConnection;
 use crate::directory::clones::CloneGuard;
-
-/// The target that operators name in `log.level`.
-const LOG_TARGET: &str = "node::proxy::control";
+use crate::log_target;
 
 /// How often the connection of a cloned agent checks which processes remain.
 pub(super) const RECHECK_INTERVAL: Duration = Duration::from_secs(2);
@@ -72,7 +70,7 @@ impl AgentServer {
 
         cloned.addresses = addresses;
         tracing::warn!(
-            target: LOG_TARGET, agent = %connection.agent, session = connection.id, remote = %connection.remote, instances = processes.len(), addresses = listed(&processes),
+            target: log_target::PROXY, agent = %connection.agent, session = connection.id, remote = %connection.remote, instances = processes.len(), addresses = listed(&processes),
             "several live processes have one agent's identity: issue each its own certificate, or stop the wrong one; the newest session is dialled"
         );
         true

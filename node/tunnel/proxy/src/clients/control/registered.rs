@@ -30,9 +30,7 @@ use crate::context::disconnect::DisconnectReason;
 use crate::context::lifecycle::Phase;
 use crate::directory::agent_connection::{AgentConnection, Registration};
 use crate::directory::members::REFRESH_INTERVAL;
-
-/// The target that operators name in `log.level`.
-const LOG_TARGET: &str = "node::proxy::control";
+use crate::log_target;
 
 /// How long changes of the members are collected before agents are notified.
 const COALESCE_INTERVAL: Duration = Duration::from_millis(200);
@@ -215,7 +213,7 @@ impl AgentServer {
             }
             Ok(AgentFrame::Leaving(leaving)) => self.receive_leaving(connection, control, &leaving),
             Ok(AgentFrame::Hello(_)) => {
-                tracing::warn!(target: LOG_TARGET, agent = %connection.agent, session = connection.id, "the agent sent a second hello");
+                tracing::warn!(target: log_target::PROXY, agent = %connection.agent, session = connection.id, "the agent sent a second hello");
                 return Err(DisconnectReason::ProtocolError);
             }
             Err(FrameError::Read(ReadError::ConnectionLost(error))) => {
@@ -227,7 +225,7 @@ impl AgentServer {
                     return Err(DisconnectReason::of(&reason));
                 }
                 tracing::warn!(
-                    target: LOG_TARGET, agent = %connection.agent, session = connection.id, %error,
+                    target: log_target::PROXY, agent = %connection.agent, session = connection.id, %error,
                     "the agent violated the protocol on its control stream"
                 );
                 return Err(DisconnectReason::ProtocolError);
@@ -250,9 +248,9 @@ impl AgentServer {
         let is_replaced = leaving.deadline_ms == u64::MAX && !leaving.accepts_dials();
         if is_replaced && !connection.is_leaving() {
             connection.set_replaced(true);
-            tracing::info!(target: LOG_TARGET, agent = %connection.agent, session = connection.id, "the agent has replaced a connection; its streams continue");
+            tracing::info!(target: log_target::PROXY, agent = %connection.agent, session = connection.id, "the agent has replaced a connection; its streams continue");
         } else if !connection.is_leaving() {
-            tracing::info!(target: LOG_TARGET, agent = %connection.agent, session = connection.id, deadline_ms = leaving.deadline_ms, "agent leaves");
+            tracing::info!(target: log_target::PROXY, agent = %connection.agent, session = connection.id, deadline_ms = leaving.deadline_ms, "agent leaves");
         }
 
         connection.set_leaving(leaving.accepts_dials());

@@ -5,6 +5,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use mesh_api::admin_api::{Problem, ProblemKind};
 use mesh_proto::grant::Policy;
 
+use crate::log_target;
+
 const WHAT: &str = "the last grant of \"dial\" for an ingress was removed, or proxy.dial_needs_grant was, \
     so every site and port with a fixed target now admits its visitors";
 
@@ -23,7 +25,7 @@ impl DefaultAccess {
         }
         self.0.store(after.has_default_dial(), Ordering::Relaxed);
         if after.has_default_dial() {
-            tracing::warn!(target: "node::app", "{WHAT}; {REMEDY}");
+            tracing::warn!(target: log_target::CONFIG, "{WHAT}; {REMEDY}");
             tracing::info!(target: "audit", who = "reload", action = ProblemKind::DefaultAccess.as_str(), kind = "ingress", "{WHAT}");
         }
     }

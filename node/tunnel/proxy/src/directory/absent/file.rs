@@ -22,8 +22,7 @@ use super::disconnect::REFRESH_INTERVAL;
 use super::{DISCONNECTS_MAX, Disconnect, DisconnectCause, Disconnects};
 use crate::directory::known_services::Announcements;
 use crate::directory::{AgentDirectory, ROUTES_PER_PAGE};
-
-const LOG_TARGET: &str = "node::proxy::agents";
+use crate::log_target;
 
 const FILE_BYTES_MAX: u64 = 64 << 20;
 
@@ -79,7 +78,7 @@ impl AgentsFile {
             }
             Err(error) if error.kind() == ErrorKind::NotFound => {}
             Err(error) => {
-                tracing::warn!(target: LOG_TARGET, file = %path.display(), %error, "cannot read the list of offline agents; beginning a new one");
+                tracing::warn!(target: log_target::PROXY, file = %path.display(), %error, "cannot read the list of offline agents; beginning a new one");
             }
         }
         Self {
@@ -99,7 +98,7 @@ impl AgentsFile {
         };
         let report = |error: Option<&io::Error>| {
             if let Some(error) = error {
-                tracing::warn!(target: LOG_TARGET, %error, "cannot store the list of offline agents; retrying every minute");
+                tracing::warn!(target: log_target::PROXY, %error, "cannot store the list of offline agents; retrying every minute");
             }
         };
         let changes = self.directory.absent.changes.clone();

@@ -24,8 +24,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::context::source::source_of;
 use crate::listen::admission::HandshakeRate;
-
-const LOG_TARGET: &str = "node::proxy::websocket::pending";
+use crate::log_target;
 
 /// The least time between two warnings about evictions.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
@@ -151,7 +150,7 @@ impl Table {
             connection.cancel();
             // `unreported` counts the earlier evictions since the last warning.
             if let Some(unreported) = self.warnings.record((), Instant::now()) {
-                tracing::warn!(target: LOG_TARGET, closed = unreported + 1, %remote, "too many unauthenticated TCP connections: closed some");
+                tracing::warn!(target: log_target::PROXY, closed = unreported + 1, %remote, "too many unauthenticated TCP connections: closed some");
             }
         }
     }

@@ -20,8 +20,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 use crate::context::lifecycle::Lifecycle;
 use crate::context::lifecycle::Phase;
-
-const LOG_TARGET: &str = "node::proxy::websocket::port";
+use crate::log_target;
 
 type AcceptResult = io::Result<Box<dyn Socket>>;
 
@@ -147,7 +146,7 @@ impl WebSocketPort {
             format!("cannot be bound ({error})")
         };
         tracing::warn!(
-            target: LOG_TARGET,
+            target: log_target::PROXY,
             "no WebSocket listener: tcp {address} {why}; set quic.websocket_listen to a free address or \"off\""
         );
     }

@@ -20,9 +20,10 @@ use mesh_config::snapshot::{SavedSnapshot, SharedFiles, SnapshotReport};
 use mesh_proto::name::NodeName;
 use mesh_proto::text::truncated;
 
-use super::{LOG_TARGET, Snapshots, State};
+use super::{Snapshots, State};
 use crate::context::lifecycle::Closure;
 use crate::directory::peer_links::PeerLink;
+use crate::log_target;
 
 /// The longest reason for a rejection, in characters, so that a report fits into a frame.
 const REJECTION_CHARS_MAX: usize = 2000;
@@ -106,7 +107,7 @@ impl Snapshots {
             && rejection != state.rejection
         {
             let number = snapshot.lineage.number();
-            tracing::error!(target: LOG_TARGET, number, error, "rejected a snapshot of the source; only its removals from tokens_file and client_ca apply");
+            tracing::error!(target: log_target::PEERS, number, error, "rejected a snapshot of the source; only its removals from tokens_file and client_ca apply");
         }
 
         // These lines may deny proxies, which the key of the source must not be able to do or to undo.
@@ -130,7 +131,7 @@ impl Snapshots {
     /// Drops the saved copy if a starting follower cannot use it, for example because a port is in use. The follower
     /// can then start without a copy, and a later snapshot can correct the `error`.
     pub(crate) fn reject_saved(&self, error: String) {
-        tracing::error!(target: LOG_TARGET, error, "cannot start with the saved copy; waiting for a snapshot of the source");
+        tracing::error!(target: log_target::PEERS, error, "cannot start with the saved copy; waiting for a snapshot of the source");
         let mut state = self.state.lock();
         state.saved.copy = None;
         state.saved.is_current = false;
@@ -141,7 +142,7 @@ impl Snapshots {
     pub(crate) fn record_fetch_error(&self, error: String) {
         let mut state = self.state.lock();
         if state.fetch_error.as_ref() != Some(&error) {
-            tracing::warn!(target: LOG_TARGET, error, "cannot fetch the snapshot of the source; retrying");
+            tracing::warn!(target: log_target::PEERS, error, "cannot fetch the snapshot of the source; retrying");
         }
         state.fetch_error = Some(error);
     }

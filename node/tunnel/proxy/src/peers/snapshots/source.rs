@@ -20,8 +20,9 @@ use mesh_config::snapshot::{SavedSnapshot, SharedFiles};
 use mesh_proto::name::NodeName;
 use mesh_proto::wire::MEMBERS_MAX;
 
-use super::{LOG_TARGET, Reports, Snapshots, State};
+use super::{Reports, Snapshots, State};
 use crate::context::lifecycle::Closure;
+use crate::log_target;
 use crate::peers::history::PastPeer;
 
 pub(super) const NO_SOURCE: &str =
@@ -101,7 +102,7 @@ impl Snapshots {
                 );
                 saved.digest.clone_from(&offer.digest);
                 offer.encoded = Default::default();
-                tracing::info!(target: LOG_TARGET, number = saved.lineage.number(), "published a snapshot of the shared config");
+                tracing::info!(target: log_target::PEERS, number = saved.lineage.number(), "published a snapshot of the shared config");
             }
         }
 

@@ -18,9 +18,8 @@ use super::candidates::{Candidates, Condition, ListVersion};
 use super::usage::LoadGuard;
 use crate::context::lifecycle::Phase;
 use crate::context::metrics::Path;
+use crate::log_target;
 use crate::router::{DialEntry, DialRequest, FailedDial, Refusal};
-
-const LOG_TARGET: &str = "node::proxy::router::balance";
 
 /// The maximum number of agents that are tried for one connection or request.
 const ATTEMPTS_MAX: usize = 3;
@@ -224,7 +223,7 @@ impl<'a> Attempts<'a> {
             attempt.request.deadline /= 2;
         }
         attempt.load = (!self.is_probe).then(|| balancer.usage.add_load(agent));
-        tracing::trace!(target: LOG_TARGET, trace = %attempt.request.trace.id(), %agent, attempt = self.tried.len(), main_agents = matching.allowed.len(), standby_agents = matching.standby.len(), is_standby = matching.standby.contains(agent), is_sticky = self.sticky.is_some(), has_alternatives = attempt.request.has_alternatives, "chose an agent");
+        tracing::trace!(target: log_target::ROUTER, trace = %attempt.request.trace.id(), %agent, attempt = self.tried.len(), main_agents = matching.allowed.len(), standby_agents = matching.standby.len(), is_standby = matching.standby.contains(agent), is_sticky = self.sticky.is_some(), has_alternatives = attempt.request.has_alternatives, "chose an agent");
         Ok(attempt)
     }
 
@@ -348,7 +347,7 @@ impl<'a> Attempts<'a> {
                 .usage
                 .pause(load.agent(), &request.dial_target())
         {
-            tracing::info!(target: LOG_TARGET, agents = %self.choice, %error, ?pause, "pausing an agent that failed");
+            tracing::info!(target: log_target::ROUTER, agents = %self.choice, %error, ?pause, "pausing an agent that failed");
         }
         if is_about_client {
             self.note_healthy_main(&request);
@@ -361,7 +360,7 @@ impl<'a> Attempts<'a> {
         let may_continue = request.has_alternatives
             && !is_about_proxy
             && (error.reason != Reason::BadTarget || may_lack_service);
-        tracing::trace!(target: LOG_TARGET, trace = %request.trace.id(), agent = %request.agent, reason = %error.reason, is_about_proxy, is_about_client, may_continue, "the attempt at an agent failed");
+        tracing::trace!(target: log_target::ROUTER, trace = %request.trace.id(), agent = %request.agent, reason = %error.reason, is_about_proxy, is_about_client, may_continue, "the attempt at an agent failed");
         self.failure = Some((error, may_continue));
     }
 
@@ -431,7 +430,7 @@ impl<'a> Attempts<'a> {
         {
             self.failed(attempt, error);
         } else {
-            tracing::trace!(target: LOG_TARGET, trace = %attempt.request.trace.id(), agent = %attempt.request.agent, may_continue = attempt.request.has_alternatives, "a request got no response; not pausing the agent");
+            tracing::trace!(target: log_target::ROUTER, trace = %attempt.request.trace.id(), agent = %attempt.request.agent, may_continue = attempt.request.has_alternatives, "a request got no response; not pausing the agent");
             self.note_healthy_main(&attempt.request);
             self.failure = Some((error, attempt.request.has_alternatives));
         }

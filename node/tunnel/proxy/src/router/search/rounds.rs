@@ -18,11 +18,10 @@ use super::Searcher;
 use crate::context::metrics::Path;
 use crate::directory::absent::DisconnectCause;
 use crate::directory::peer_links::PeerLink;
+use crate::log_target;
 use crate::router::hop::NextHop;
 use crate::router::stream::Stream;
 use crate::router::{DialEntry, DialRequest, Refusal, SearchScope};
-
-const LOG_TARGET: &str = "node::proxy::router";
 
 /// The most rounds of one search, and so the most times that one dial tries the same hop.
 const ROUNDS_MAX: u32 = 8;
@@ -123,11 +122,11 @@ impl<'a, 'e> Search<'a, 'e> {
             !request.has_alternatives && !request.extensions.is_probe && self.rounds < ROUNDS_MAX;
         if self.end.is_some() || !may_wait || !self.agent_may_return() {
             if self.end.is_none() {
-                tracing::trace!(target: LOG_TARGET, trace = %request.trace.id(), %agent, may_wait, round = self.rounds, "not waiting for another hop; ending the search");
+                tracing::trace!(target: log_target::ROUTER, trace = %request.trace.id(), %agent, may_wait, round = self.rounds, "not waiting for another hop; ending the search");
             }
             return false;
         }
-        tracing::trace!(target: LOG_TARGET, trace = %request.trace.id(), %agent, has_silent_hop = self.has_silent_hop, round = self.rounds, "waiting for a usable hop");
+        tracing::trace!(target: log_target::ROUTER, trace = %request.trace.id(), %agent, has_silent_hop = self.has_silent_hop, round = self.rounds, "waiting for a usable hop");
 
         let until = match self.scope {
             SearchScope::Mesh => self.until,
@@ -141,7 +140,7 @@ impl<'a, 'e> Search<'a, 'e> {
         loop {
             tokio::time::sleep_until(until.min(Instant::now() + LOOK_INTERVAL)).await;
             if Instant::now() >= until {
-                tracing::trace!(target: LOG_TARGET, trace = %request.trace.id(), %agent, "no hop became usable in time; ending the search");
+                tracing::trace!(target: log_target::ROUTER, trace = %request.trace.id(), %agent, "no hop became usable in time; ending the search");
                 return false;
             }
             if !searcher
@@ -159,7 +158,7 @@ impl<'a, 'e> Search<'a, 'e> {
                     .usable_hops(agent, request, SearchScope::Mesh)
                     .is_empty()
             {
-                tracing::trace!(target: LOG_TARGET, trace = %request.trace.id(), %agent, "only a peer has a usable hop; returning the forwarded dial");
+                tracing::trace!(target: log_target::ROUTER, trace = %request.trace.id(), %agent, "only a peer has a usable hop; returning the forwarded dial");
                 return false;
             }
         }
@@ -221,14 +220,14 @@ impl<'a, 'e> Search<'a, 'e> {
         }
 
         let count = hops.len();
-        tracing::trace!(target: LOG_TARGET, trace = %self.request.trace.id(), agent = %self.agent, hops = count, round = self.rounds, "found hops");
+        tracing::trace!(target: log_target::ROUTER, trace = %self.request.trace.id(), agent = %self.agent, hops = count, round = self.rounds, "found hops");
 
         for (index, hop) in hops.into_iter().enumerate() {
             if self.end.is_some() {
                 return;
             }
             if !self.has_time_left() {
-                tracing::trace!(target: LOG_TARGET, trace = %self.request.trace.id(), untried = count - index, "the deadline has passed; ending the search");
+                tracing::trace!(target: log_target::ROUTER, trace = %self.request.trace.id(), untried = count - index, "the deadline has passed; ending the search");
                 self.is_timed_out = true;
                 return;
             }
@@ -268,7 +267,7 @@ impl<'a, 'e> Search<'a, 'e> {
             let path = hop.path();
             match result {
                 Ok(mut stream) => {
-                    tracing::trace!(target: LOG_TARGET, trace = %self.request.trace.id(), %hop, path = path.as_str(), "the hop opened the stream");
+                    tracing::trace!(target: log_target::ROUTER, trace = %self.request.trace.id(), %hop, path = path.as_str(), "the hop opened the stream");
 
                     if let NextHop::Agent(connection) = &hop
                         && connection.is_leaving()
@@ -279,15 +278,15 @@ impl<'a, 'e> Search<'a, 'e> {
                 }
                 // End the search, but do not record this timeout: the refusals of the earlier rounds name the cause.
                 Err(refusal) if self.rounds > 1 && refusal.reason == Reason::Timeout => {
-                    tracing::trace!(target: LOG_TARGET, trace = %self.request.trace.id(), %hop, round = self.rounds, "the hop timed out in a later round; ending the search");
+                    tracing::trace!(target: log_target::ROUTER, trace = %self.request.trace.id(), %hop, round = self.rounds, "the hop timed out in a later round; ending the search");
                     self.until = Instant::now();
                 }
                 Err(refusal) if self.is_final(path, &refusal) => {
-                    tracing::trace!(target: LOG_TARGET, trace = %self.request.trace.id(), %hop, reason = %refusal.reason, sent_early_bytes = self.early.were_sent(), "the refusal is final; ending the search");
+                    tracing::trace!(target: log_target::ROUTER, trace = %self.request.trace.id(), %hop, reason = %refusal.reason, sent_early_bytes = self.early.were_sent(), "the refusal is final; ending the search");
                     self.end = Some((path, Err(refusal)));
                 }
                 Err(refusal) => {
-                    tracing::trace!(target: LOG_TARGET, trace = %self.request.trace.id(), %hop, reason = %refusal.reason, hops_left = others, "the hop failed; continuing the search");
+                    tracing::trace!(target: log_target::ROUTER, trace = %self.request.trace.id(), %hop, reason = %refusal.reason, hops_left = others, "the hop failed; continuing the search");
                     self.refusals.push((path, refusal));
                 }
             }

@@ -1,0 +1,4 @@
+//! The targets of this crate's log events. Operators name them in `log.level`, so they do not follow the modules.
+
+pub(crate) const CONFIG: &str = "node::config";
+pub(crate) const SIGNER: &str = "node::agent::signer";

@@ -1,0 +1,4 @@
+//! The targets of this crate's log events. Operators name them in `log.level`, so they do not follow the modules.
+
+pub(crate) const CLI: &str = "node::cli";
+pub(crate) const RELOAD: &str = "node::cli::reload";

@@ -1,0 +1,3 @@
+//! The targets of this crate's log events. Operators name them in `log.level`, so they do not follow the modules.
+
+pub(crate) const AGENT: &str = "node::agent";
