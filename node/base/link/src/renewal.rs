@@ -1,4 +1,4 @@
-//! The renewal of certificates. The signer is in `agent/identity/signer.rs`.
+//! The renewal of certificates. The signer is in `mesh-signer`.
 //!
 //! | file | contents |
 //! |---|---|
