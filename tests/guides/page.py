@@ -28,7 +28,8 @@ A comment such as `<!-- test: fails; numbers vary -->` before a block sets optio
 Three comments are steps of their own:
 
 - A comment whose first line is `<!-- test: on a1` contains commands that the reader does not see, for fixtures and
-  further assertions. With `on a1; retry`, they are repeated until they succeed.
+  further assertions. With `on a1; retry`, they are repeated until they succeed. A step that waits for a site must
+  request it three times, because its earlier attempts can make the site count as failing until then.
 - `<!-- test: stop laptop -->` sends Ctrl-C to a host's background blocks.
 - `<!-- test: follow PAGE, HEADING -->` runs a section of another page.
 """
