@@ -196,7 +196,7 @@ pub async fn start_with_socket(
                 store,
                 shards: runtimes.shards,
             };
-            let proxy = Proxy::from_spec(*spec, parts, true).await?;
+            let proxy = Proxy::from_spec(*spec, parts.into(), true).await?;
             let readiness = Readiness::Proxy {
                 phase: proxy.readiness(),
                 start: proxy.starts(),

@@ -95,7 +95,7 @@ async fn a_role_starts_alone_only_with_its_own_settings() {
         "agent",
         &format!("agent.proxies = '{}'", proxy.quic_addr()),
     );
-    let other = Proxy::from_settings(of_agent.clone(), Default::default()).await;
+    let other = Proxy::from_settings(of_agent.clone(), ProxyParts::new()).await;
     assert!(matches!(other, Err(RoleStartError::OtherRole(Role::Agent))));
     let agent = Agent::from_settings(of_agent, AgentParts::new()).unwrap();
     agent

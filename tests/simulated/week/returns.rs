@@ -103,9 +103,9 @@ fn a_source_that_is_restored_at_another_address_dials_its_followers() -> Result 
 }
 
 #[test]
-fn a_source_dials_a_follower_until_it_is_forgotten() -> Result {
+fn a_source_connects_to_a_follower_until_it_is_forgotten() -> Result {
     run(
-        "a_source_dials_a_follower_until_it_is_forgotten",
+        "a_source_connects_to_a_follower_until_it_is_forgotten",
         async |world| {
             let files = Files::new()?;
             let mut hosts = Hosts::start_first(world, &files, true, 2).await?;

@@ -1,8 +1,8 @@
 //! Serves the dials that proxies send to an agent.
 //!
-//! A *dial* is a request for a connection to a *target*: an address, a host name, a Unix socket or a named service. A
-//! proxy opens one QUIC stream for each dial, on behalf of a *principal*, such as a user or an ingress. The agent's
-//! pool of proxy connections accepts that stream, and [`ServeContext`] spawns a task that runs [`stream`]:
+//! The *target* of a dial is an address, a host name, a Unix socket or a named service. A proxy opens one QUIC stream
+//! for each dial, on behalf of a *principal*, such as a user or an ingress. The agent's pool of proxy connections
+//! accepts that stream, and [`ServeContext`] spawns a task that runs [`stream`]:
 //!
 //! 1. [`read_request`] reads the first frame.
 //! 2. [`authorize`] checks that this agent serves the principal.

@@ -2,8 +2,7 @@
 //!
 //! A user can ask any proxy for any agent, but an agent is connected to only some of them. The directory holds what
 //! this proxy knows about that. The tasks that serve agents (`clients/`) and peers (`peers/`) write to it. The router
-//! reads it for each *dial*, a request for a stream to a target, and the admin API for its reports. A proxy *holds* an
-//! agent if the agent is connected to it.
+//! reads it for each dial, and the admin API for its reports. A proxy *holds* an agent if the agent is connected to it.
 //!
 //! | file | contents |
 //! |---|---|

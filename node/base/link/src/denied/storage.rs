@@ -242,7 +242,7 @@ impl Denials {
                 tracing::error!(target: log_target::REVOCATION, error, "cannot save the deny list: it applies, but a restart would lose it");
             }
             (None, true) => {
-                tracing::info!(target: log_target::REVOCATION, "the deny list is saved")
+                tracing::info!(target: log_target::REVOCATION, "the deny list is saved");
             }
             (Some(_), true) | (None, false) => {}
         }

@@ -1,4 +1,4 @@
-//! Tracks the events that can change the result of a *dial*, a request for a stream through an agent.
+//! Tracks the events that can change the result of a dial.
 //!
 //! An HTTP ingress keeps idle connections through agents in a pool. It may reuse one only if a new dial would have the
 //! same result. That is in doubt when a connection of the agent begins or ends, here or at a peer, or when the agent's

@@ -1,8 +1,7 @@
 //! The registry of the agents that are connected to this proxy.
 //!
 //! The task that serves an agent (`clients/control.rs`) registers its connection in [`AgentConnections`], and stores
-//! the agent's reports in the [`AgentConnection`]. The router looks up the connections through which it can *dial*,
-//! that is, request a stream to a target.
+//! the agent's reports in the [`AgentConnection`]. The router looks up the connections through which it can dial.
 //!
 //! | state | meaning | dialled |
 //! |---|---|---|

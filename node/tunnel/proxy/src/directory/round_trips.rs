@@ -1,8 +1,8 @@
 //! The round trips between one peer and its agents.
 //!
-//! A *dial* (a request for a stream) through a peer travels two legs: to the peer, and from there to the agent. This
-//! proxy measures only the first. To choose the nearest path, the router adds the second, which the peer reports on
-//! request. Each [`PeerLink`](super::peer_links::PeerLink) has one [`RoundTrips`], which `peers/updates.rs` writes.
+//! A dial through a peer travels two legs: to the peer, and from there to the agent. This proxy measures only the
+//! first. To choose the nearest path, the router adds the second, which the peer reports on request. Each
+//! [`PeerLink`](super::peer_links::PeerLink) has one [`RoundTrips`], which `peers/updates.rs` writes.
 
 use std::collections::HashMap;
 use std::time::Duration;

@@ -1,9 +1,9 @@
 //! The agents that are [silent](mesh_proto::silence) at one peer: their connections there are open, but have stopped
 //! answering.
 //!
-//! Only the peer can observe that. It reports these agents, so that this proxy's streams and *dials* (requests for a
-//! stream) need not wait for them. Each [`PeerLink`](super::peer_links::PeerLink) has one list, which
-//! `peers/updates.rs` writes and the router reads.
+//! Only the peer can observe that. It reports these agents, so that this proxy's streams and dials need not wait for
+//! them. Each [`PeerLink`](super::peer_links::PeerLink) has one list, which `peers/updates.rs` writes and the router
+//! reads.
 
 use std::collections::BTreeSet;
 use std::hash::BuildHasher as _;

@@ -7,8 +7,7 @@
 //! - an agent whose certificate has expired, but is still within its grace period for renewal.
 //!
 //! The TLS configuration accepts both. [`QuicAcceptor`] recognizes them with [`Applicant::of`], and passes them to
-//! [`QuicAcceptor::serve_applicant`], which refuses each *dial*, a request for a stream, to another target than the
-//! signer.
+//! [`QuicAcceptor::serve_applicant`], which refuses each dial to another target than the signer.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -9,8 +9,8 @@
 //! | [`RoundTripReporter`] | the round-trip time to each agent |
 //! | [`CloneReporter`] | agents whose identity several processes use |
 //!
-//! The peer is also notified when the config of an agent changes, because earlier answers to *dials*, the requests for
-//! streams to that agent, may then be outdated. [`super::updates`] sends all of these on the control stream.
+//! The peer is also notified when the config of an agent changes, because earlier answers to dials for that agent may
+//! then be outdated. [`super::updates`] sends all of these on the control stream.
 
 mod clones;
 mod health;

@@ -1,5 +1,4 @@
-//! Exchanges routes with peers, so that each proxy knows to which peer it can forward a *dial*, a request for a stream
-//! to an agent's target.
+//! Exchanges routes with peers, so that each proxy knows to which peer it can forward a dial.
 //!
 //! [`mesh_proto::routes`] has the state machines, and defines the terms. In short, a *row* states that a proxy, its
 //! *owner*, has a connection to an agent. Each peer is a *reader* that keeps a *copy* of the owner's rows. It receives

@@ -12,8 +12,8 @@
 //! | `Acme` | this proxy's report about the certificates of sites, which can include private keys |
 //! | `Read` | a report for the admin API ([`super::reads`]), or the shared config ([`super::snapshots`]) |
 //!
-//! A *dial* is here a request for a stream to an agent's target, which the peer forwards for one of its clients. Dials
-//! and reads hold a token of the connection (`_in_use`), which keeps a replaced connection open until they end.
+//! The peer forwards a dial for one of its clients. Dials and reads hold a token of the connection (`_in_use`), which
+//! keeps a replaced connection open until they end.
 
 use std::sync::Arc;
 

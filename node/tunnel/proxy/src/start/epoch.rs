@@ -54,7 +54,7 @@ pub(crate) fn store(directory: &mut StateDir, epoch: u64, problem: &Live<Option<
             "the state of this proxy cannot be stored: agents may take longer to notice its next restart"
         ),
         None => {
-            tracing::info!(target: log_target::PEERS, "the state of this proxy is stored again")
+            tracing::info!(target: log_target::PEERS, "the state of this proxy is stored again");
         }
     }
     problem.replace(now);

@@ -2,8 +2,8 @@
 //!
 //! An agent is [*silent*](mesh_proto::silence) if none of its connections to this proxy answers probes. The peer cannot
 //! notice that, because its own connection to this proxy still works. The [`AgentDirectory`] announces the start of a
-//! silence, but only if streams or *dials* (requests for new streams) wait for that agent. This file polls for the end
-//! of the silence. [`super::AgentReporters`] has one [`SilenceReporter`] for each connection to a peer.
+//! silence, but only if streams or dials wait for that agent. This file polls for the end of the silence.
+//! [`super::AgentReporters`] has one [`SilenceReporter`] for each connection to a peer.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
