@@ -354,7 +354,12 @@ impl From<&FailedDial> for ErrorResponse {
 mod tests {
     #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
 
+    use std::time::Duration;
+
+    use mesh_config::AliasRule;
+    use mesh_proto::principal::Principal;
     use mesh_proto::wire::TraceContext;
+    use mesh_proxy::edge::DialRequest;
 
     use super::*;
 
@@ -366,16 +371,16 @@ mod tests {
 
     #[test]
     fn each_reason_has_a_response() {
+        let request = DialRequest::of_actor(
+            "a1".parse().unwrap(),
+            "h:80".parse().unwrap(),
+            AliasRule::Allow,
+            Principal::Ingress("127.0.0.1:80".into()).into(),
+            Duration::ZERO,
+            trace(),
+        );
         for reason in Reason::ALL {
-            let error = FailedDial {
-                agent: "a1".parse().unwrap(),
-                target: "h:80".parse().unwrap(),
-                reason,
-                diagnosis: Diagnosis::new("what happened", "what to do"),
-                by_other_cluster: false,
-                is_for_everyone: false,
-                trace: trace(),
-            };
+            let error = request.error(reason, Diagnosis::new("what happened", "what to do"));
             let refusal = ErrorResponse::from(&error);
             let response = refusal.response((), trace().id());
             assert_eq!(response.status().as_u16(), reason.http_status());

@@ -246,13 +246,13 @@ pub struct DialError {
 #[error("cannot reach {target} through agent {agent}: {reason}: {diagnosis}")]
 pub struct FailedDial {
     pub agent: AgentRef,
-    pub target: Target,
+    pub(crate) target: Target,
     pub reason: Reason,
-    pub diagnosis: Diagnosis,
-    pub by_other_cluster: bool,
+    pub(crate) diagnosis: Diagnosis,
+    pub(crate) by_other_cluster: bool,
     /// The agent's `allow` forbids the target, so other principals would be refused too.
-    pub is_for_everyone: bool,
-    pub trace: TraceContext,
+    pub(crate) is_for_everyone: bool,
+    pub(crate) trace: TraceContext,
 }
 
 impl FailedDial {
