@@ -19,12 +19,14 @@
 //! | `actor` | a principal with the groups that its certificate states |
 //! | [`allow`] | allow lists: the addresses, names and sockets that a node may dial |
 //! | [`backoff`] | the delays between attempts |
+//! | `denials` | the deny list of a cluster |
 //! | `diagnosis` | the cause and the remedy of a failure, and their forms as text |
 //! | `distance` | which nodes are about as near as the nearest one |
 //! | `drain` | when a node that shuts down stops accepting work |
 //! | [`flow`] | UDP flows: their queues, when they end, and the table of a port |
 //! | [`grant`] | the permissions of principals at a proxy |
 //! | [`intercept`] | which developer session gets a request, and when an intercept ends |
+//! | `labels`, `rng` | enums whose variants have names; seeded random numbers |
 //! | [`membership`] | the proxies' view of each other |
 //! | [`pool`] | the agent's connection pool: which proxies to connect to, when, and which connections to release |
 //! | [`principal`] | principals, on whose behalf a stream is opened |

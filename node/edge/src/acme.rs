@@ -4,6 +4,10 @@
 //! config, the clock, operators (`retry.rs`) and agents start orders; clients cannot. Agents do so by announcing a
 //! service for a site with `acme_on_demand` (`demand.rs`), within the limits of `quota.rs`.
 //!
+//! `manager.rs` runs the orders (`order.rs`, `account.rs`, `https.rs`, `failure.rs`) at the times that `schedule.rs` and
+//! `renewal.rs` decide. `choice.rs` chooses the challenge, and `challenge.rs` answers it. `state.rs` and `files.rs` store
+//! the results.
+//!
 //! With `proxy.share_acme_keys`, proxies take turns (`turns.rs`), answer each other's challenges (`relay.rs`), and
 //! fetch (`peers.rs`) the certificates that the others offer (`offers.rs`). `interface.rs` has all that the proxy calls.
 

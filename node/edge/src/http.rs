@@ -27,6 +27,7 @@
 //! | `upgrade` | forwarding after `101 Switching Protocols` |
 //! | `notice` | moves clients off their connections during the notice of a drain |
 //! | `revocation` | ends the open requests that are no longer allowed |
+//! | `open_requests` | finds the requests that are open for long |
 //! | `access` | the access log |
 //! | `timing` | divides the time of a request into waiting, tunnel and application |
 

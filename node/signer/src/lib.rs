@@ -6,8 +6,10 @@
 //! | `limits.rs` | the rate limits of that service |
 //! | `sso/` | `service:sso`, which issues certificates after a login at an OpenID Connect provider |
 //!
-//! It must not know how the agent serves other dials. This crate is a part of `node`, and only what `node` re-exports
-//! is stable.
+//! It must not know how the agent serves other dials. The checks of a request's certificate are in
+//! `certs/src/renewal/signing.rs`.
+//!
+//! This crate is a part of `node`, and only what `node` re-exports is stable.
 
 #![allow(
     missing_docs,

@@ -18,6 +18,7 @@
 //! | `load`, `loaded` | loads the sources into settings; the result for programs |
 //! | `layers`, `files`, `include`, `environment`, `origins` | merges the layers, and keeps the origin of each value |
 //! | `input`, `syntax`, `parse` | reads files, and checks syntax, keys and types |
+//! | `last_read` | lets a reload continue although a disk hangs |
 //! | `yaml` | the formats besides TOML |
 //! | `checker`, `errors`, `templates` | collects errors and warnings |
 //! | `tolerance` | the errors despite which an agent starts |

@@ -10,6 +10,8 @@
 //! | `forward.rs` | copies bytes between streams and sockets |
 //! | `http.rs` | HTTP clients, servers and relays |
 //! | `clock.rs` | the wall clock, which tests replace |
+//! | `disk.rs` | file operations on a disk that may hang |
+//! | `memory.rs` | the memory limit of the cgroup, and its budgets |
 //! | `tasks.rs` | tasks with an owner |
 //! | `live.rs`, `changes.rs` | values that are replaced while in use; notifications of changes, in a repeatable order |
 //! | `slots.rs` | divides connections, streams and requests among applications |

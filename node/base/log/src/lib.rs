@@ -1,5 +1,15 @@
 //! The log of a running node. Its level can be changed for a limited time, and its last lines are kept in memory.
 //!
+//! | file | contents |
+//! |---|---|
+//! | this one | the filter, and the choice of text or JSON |
+//! | `line.rs` | the time, and the fields of text lines |
+//! | `queue.rs` | the queue to a reader that may be slow |
+//! | `file.rs` | `log.file` and its rotation |
+//! | `journal.rs` | the lines for systemd's journal |
+//! | `recent.rs` | the last lines |
+//! | `h2_events.rs` | h2's reports of malformed requests |
+//!
 //! This crate is a part of `node`, and only what `node` re-exports is stable.
 
 #![allow(

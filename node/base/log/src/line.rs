@@ -1,4 +1,4 @@
-//! Formats the time and the fields of a log line.
+//! Formats the time of each line, and the fields of the format `text`.
 //!
 //! Clients choose parts of many values. The subscriber's default format writes them as they are, so that they could
 //! add fields and lines, or control a terminal.

@@ -5,7 +5,7 @@
 //!
 //! - It accepts dials only to the service [`SERVICE`], which leads to the shared port.
 //! - It gives up if another process of its name is connected, instead of replacing that process.
-//! - It reports its URLs and its traffic to the command, as [`ShareEvent`]s.
+//! - It reports its URLs and its traffic to the command, as [`ShareEvent`]s (`requests.rs`).
 //! - It can speak TLS to the shared port (`tls.rs`), and replace the host in requests (`target_host.rs`).
 //!
 //! This crate is a part of `node`, and only what `node` re-exports is stable.

@@ -2,6 +2,16 @@
 //!
 //! A kind of ingress is a module that implements `ServeConnection`, and one line in `prepare`. Only `udp` has no
 //! connections, and serves its ports itself. The [edge](crate::edge) implements the kinds `http` and `sites`.
+//!
+//! | files | subject |
+//! |---|---|
+//! | `running`, `ports`, `open_files`, `shards` | the ingresses of a config, their sockets, and their threads |
+//! | `tcp`, `udp`, `gateway` | the kinds `tcp`, `udp`, `socks5` and `connect` |
+//! | `capacity`, `visitors`, `bandwidth` | the limits of connections, addresses and bytes |
+//! | `tls`, `tls_context`, `certificates`, `tickets`, `https` | TLS with users |
+//! | `proxy_protocol` | the address of a client behind a balancer |
+//! | `revocation` | checks open connections after a reload |
+//! | `counting` | the results of connections, for metrics and health |
 
 pub(crate) mod bandwidth;
 pub(crate) mod capacity;

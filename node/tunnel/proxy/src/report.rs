@@ -1,4 +1,7 @@
 //! The reports of the admin API about a proxy.
+//!
+//! Most files are named after their route or command, such as `agents.rs` and `explain.rs`. `whole_mesh/` combines the
+//! reports of all proxies, and `view.rs` limits them for a user without the right `read`.
 
 mod access_list;
 mod acme_retry;

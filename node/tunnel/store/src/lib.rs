@@ -1,11 +1,11 @@
 //! The stores in which proxies keep their tunnel resources: two engines for the trait [`Store`].
 //!
-//! A store maps keys to bytes. It must not know what a tunnel is, nor any role. Only proxies use it.
+//! A store maps keys to bytes. It must not know what a tunnel is, nor any role. Only proxies use it. [`open`] chooses
+//! the engine by a [`StoreUrl`], which `mesh-config` parses in `store_url.rs` and checks in `sections/store.rs`.
 //!
 //! | module | contents |
 //! |---|---|
 //! | [`interface`](Store), [`error`](StoreError) | the trait and its errors |
-//! | [`url`](StoreUrl) | the URL of a store, as in `store.url` |
 //! | [`redb`](RedbStore) | a file, used by one process |
 //! | `etcd` | an etcd cluster; cargo feature `etcd` |
 //! | [`watched`](WatchedPrefix) | an up-to-date view of a prefix |
