@@ -11,8 +11,8 @@ use std::sync::OnceLock;
 use std::{env, fs, io, process};
 
 use mesh_proto::fuzzing::{FuzzTarget, inventory};
-// Linking a crate registers its targets.
-use node as _;
+// Linking a crate registers its targets. The library of `node` does not link the command line.
+use {mesh_cli as _, node as _};
 
 use self::protocol_targets::{Run, TARGETS};
 
