@@ -97,12 +97,12 @@ pub mod proxy {
 
     /// Listeners for users.
     pub mod ingress {
-        pub use mesh_proxy::ingress::IngressError;
+        pub use mesh_proxy::IngressError;
     }
 
     /// Routes dial requests to connected streams.
     pub mod router {
-        pub use mesh_proxy::router::{DialError, DialRequest};
+        pub use mesh_proxy::{DialError, DialRequest};
     }
 
     /// Tunnels to other clusters.
