@@ -17,6 +17,9 @@ use crate::checker::Checker;
 use crate::errors::quoted;
 use crate::full_key::{FullKey, key};
 
+/// The directory that `acme = "letsencrypt"` selects.
+const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
+
 /// The authority from which a proxy orders certificates.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AcmeSettings {
@@ -138,7 +141,7 @@ pub(super) fn parse_directory(
     text: &str,
 ) -> Option<String> {
     if text == "letsencrypt" {
-        return Some(instant_acme::LetsEncrypt::Production.url().to_owned());
+        return Some(LETS_ENCRYPT.to_owned());
     }
     let is_valid = text.parse::<Uri>().is_ok_and(|url| {
         let (host, port) = (url.host().unwrap_or_default(), url.port_u16());
