@@ -81,7 +81,8 @@ mod tests {
             let authority = Authority::create("example.com".parse().unwrap(), &days).unwrap();
             CertificateDer::from_pem_slice(authority.ca_pem().as_bytes()).unwrap()
         };
-        let (one, other) = (authority(), authority());
+        let one = authority();
+        let other = authority();
         let (system, clock) = (OnceLock::new(), WallClock::system());
         let mut configs = TargetConfigs::new(&system, &clock);
         let [first, second, third] =

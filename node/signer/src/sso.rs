@@ -174,7 +174,7 @@ impl StreamServer for SsoEndpoint {
     }
 }
 
-/// Stands in for [`SsoEndpoint`] at an agent that is no signer. It offers nothing, and only warns about `[sso]`.
+/// Replaces [`SsoEndpoint`] at an agent that is not a signer. It offers nothing, and only warns about `[sso]`.
 #[derive(Debug)]
 pub(crate) struct IgnoredSso(pub(crate) Arc<PoolContext>);
 

@@ -113,7 +113,7 @@ macro_rules! must_be_declared {
 
 pub(crate) use {key, must_be_declared, name};
 
-/// Stands for a value of the type `T` while the compiler checks a key. For a section, it has one method for each key.
+/// Represents a value of the type `T` while the compiler checks a key. For a section, it has one method for each key.
 pub(crate) struct Declared<T>(pub(crate) PhantomData<T>);
 
 impl<T: Table> Declared<T> {

@@ -55,7 +55,8 @@ pub(super) fn names(reports: Vec<(NodeName, AcmeReport)>) -> Vec<(NodeName, Name
 pub(super) async fn sync(context: &AcmeContext) {
     let acme = &context.acme;
     acme.loaded().await;
-    let (mut reloads, mut links) = (acme.wanted.changes(), context.cluster.peer_changes());
+    let mut reloads = acme.wanted.changes();
+    let mut links = context.cluster.peer_changes();
     let mut offers = acme.offers.changes();
     loop {
         let wanted = acme.wanted.now();
@@ -98,7 +99,8 @@ fn cursor(wanted: &WantedCertificates, link: &PeerLink) -> u64 {
 
 /// Whether a peer has certificates that [`sync`] has not handled yet, by its report for [`ORDERS_NEW_NAME`].
 pub(super) fn is_behind(context: &AcmeContext, reports: &[(NodeName, NameReport)]) -> bool {
-    let (wanted, links) = (context.acme.wanted.now(), context.cluster.peers());
+    let wanted = context.acme.wanted.now();
+    let links = context.cluster.peers();
     reports.iter().any(|(peer, report)| {
         let link = links.iter().find(|link| link.name == *peer);
         link.is_some_and(|link| cursor(&wanted, link) < report.sequence)

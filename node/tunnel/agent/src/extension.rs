@@ -123,7 +123,7 @@ pub trait StreamServer: Sync {
     ) -> BoxFuture<'a, ()>;
 }
 
-/// Stands between a client and a target, to observe, rewrite or redirect the traffic.
+/// Observes, rewrites or redirects the traffic between a client and a target.
 pub trait Relay: Sync {
     /// Connects a client to `target`. The arguments are those of [`TargetConnector::connect`].
     fn connect<'a>(

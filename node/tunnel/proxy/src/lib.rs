@@ -25,6 +25,7 @@
 
 #![allow(
     missing_docs,
+    rustdoc::private_intra_doc_links,
     reason = "most items are public only for other crates of the workspace"
 )]
 

@@ -212,7 +212,8 @@ fn read_targets(
         IpProtocol::Tcp => KindSection::target(),
         IpProtocol::Udp => KindSection::target().example(r#""udp:10.0.0.7:53""#),
     };
-    let (targets, key) = (setting.read(check, table)?, key!(table as ingress, target));
+    let targets = setting.read(check, table)?;
+    let key = key!(table as ingress, target);
     if targets.first().protocol != protocol {
         let (what, remedy) = match (protocol, &targets.first().target) {
             (IpProtocol::Tcp, _) => (

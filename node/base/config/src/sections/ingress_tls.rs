@@ -173,10 +173,8 @@ pub(super) fn load(
         };
         return certificate.map(TlsEntry::Files);
     }
-    let (at_kid, at_key) = (
-        key!(table as ingress.tls, eab_kid),
-        key!(table as ingress.tls, eab_key_file),
-    );
+    let at_kid = key!(table as ingress.tls, eab_kid);
+    let at_key = key!(table as ingress.tls, eab_key_file);
     let binding = match (section.eab_kid?, section.eab_key_file?) {
         (Some(kid), Some(SecretFile(text))) => {
             let key = decode_key(check, &at_key, &text)?;
@@ -219,10 +217,8 @@ fn load_files(
     table: &FullKey,
     section: IngressTlsSection,
 ) -> Option<Arc<IngressCertificate>> {
-    let (at_cert, at_key) = (
-        key!(table as ingress.tls, cert),
-        key!(table as ingress.tls, key),
-    );
+    let at_cert = key!(table as ingress.tls, cert);
+    let at_key = key!(table as ingress.tls, key);
     let cert_path = section
         .cert?
         .or_else(|| check.missing(&at_cert, IngressTlsSection::cert().key.remedy()));

@@ -57,7 +57,8 @@ fn host_of(authority: &str) -> Option<String> {
 pub fn cookies(headers: &HeaderMap) -> impl Iterator<Item = &[u8]> {
     let values = headers.get_all(COOKIE).into_iter();
     values.flat_map(|value| {
-        let (value, mut start) = (value.as_bytes(), 0);
+        let value = value.as_bytes();
+        let mut start = 0;
         let ends = memchr::memchr_iter(b';', value).chain([value.len()]);
         ends.map(move |end| value[std::mem::replace(&mut start, end + 1)..end].trim_ascii())
     })

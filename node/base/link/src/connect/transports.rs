@@ -248,7 +248,8 @@ impl Transports {
         proxy: &NodeName,
         outgoing: &OutgoingConnection,
     ) -> TransportGuard {
-        let (connection, now) = (outgoing.connection.clone(), self.now());
+        let connection = outgoing.connection.clone();
+        let now = self.now();
         self.last_addresses.connected();
         let mut selector = self.selector();
         let has_changed = match connection.transport() {

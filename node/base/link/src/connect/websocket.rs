@@ -177,7 +177,8 @@ impl Resumption {
     /// Tries until the idle timeout of the connection drops this future. Returns `None` if the proxy has lost the
     /// connection.
     pub(super) async fn reconnect(self: Arc<Self>) -> Option<WebSocket> {
-        let (mut transports, mut backoff) = (&*self.transports, RECONNECT_BACKOFF);
+        let mut transports = &*self.transports;
+        let mut backoff = RECONNECT_BACKOFF;
         let (mut remote, mut quick_retries) = (self.remote.clone(), 0..QUICK_RETRIES_MAX);
         let replaced = || self.replaced.lock();
         let unstable = replaced().filter(|(at, _)| at.elapsed() < STABLE_AFTER);

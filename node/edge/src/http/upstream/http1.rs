@@ -323,7 +323,8 @@ impl Upstream {
             self.idle.put(connection);
         } else {
             // The connection becomes idle when both bodies are complete.
-            let (dialer, idle) = (self.dialer.clone(), self.idle.clone());
+            let dialer = self.dialer.clone();
+            let idle = self.idle.clone();
             self.executor.execute(async move {
                 let is_ready = connection.sender.ready().await.is_ok();
                 // An agent that is leaving also waits for idle connections.

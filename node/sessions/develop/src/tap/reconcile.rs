@@ -33,7 +33,7 @@ const END_GRACE: Duration = Duration::from_secs(2);
 /// How far the pod has ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Phase {
-    /// The tap was not told to terminate, and stays even without work.
+    /// The tap has received no signal to terminate, and keeps running even without work.
     Running,
     /// The application still has sockets at the redirected ports, or a client has not received all bytes.
     Terminating,
@@ -42,7 +42,7 @@ enum Phase {
 }
 
 impl Phase {
-    /// Returns the phase after a round of a tap that was told to terminate.
+    /// Returns the phase after a round of a tap that has received the signal to terminate.
     fn after_termination(self, has_application_ended: bool, now: Instant) -> Self {
         match self {
             _ if !has_application_ended => Self::Terminating,

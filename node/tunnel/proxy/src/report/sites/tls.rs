@@ -35,9 +35,11 @@ impl Catalog<'_> {
         // In a certificate, a wildcard covers exactly one label.
         let wildcard = name.split_once('.').map(|(_, rest)| format!("*.{rest}"));
         let gets_first = name == "*" || name.parse::<IpAddr>().is_ok();
-        let (mut ends, mut is_ordered) = (Vec::new(), false);
+        let mut ends = Vec::new();
+        let mut is_ordered = false;
         for ingress in ingresses {
-            let (spec, expiries) = (ingress.spec, &ingress.expiries);
+            let spec = ingress.spec;
+            let expiries = &ingress.expiries;
             let first = spec.certificates.first().filter(|_| gets_first);
             let end = expiries
                 .get(name)
