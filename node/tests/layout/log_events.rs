@@ -112,11 +112,13 @@ fn events() -> Vec<Event> {
 
 /// Returns the code after the opening parenthesis of each event and span.
 fn calls(code: &str) -> impl Iterator<Item = &str> {
-    [
+    let names = [
         "trace!(", "debug!(", "info!(", "warn!(", "error!(", "_span!(",
-    ]
-    .into_iter()
-    .flat_map(|name| code.split(name).skip(1))
+    ];
+    let starts = names.into_iter().flat_map(|name| code.match_indices(name));
+    starts
+        .filter(|(start, _)| !code[..*start].ends_with("compile_"))
+        .map(|(start, name)| &code[start + name.len()..])
 }
 
 /// Splits a call at the commas outside of strings and brackets, up to its closing parenthesis.
