@@ -28,6 +28,9 @@ pub type Ended = oneshot::Receiver<Instant>;
 
 /// Starts an HTTP/1.1 connection, which ends when the sender and its last response are dropped.
 /// hyper first writes what it has buffered, which a target can delay for ever; `cut` drops the stream at once.
+///
+/// Once the future of a response is dropped, hyper ends the stream in order, even in the middle of a request's body.
+/// To prevent that, cancel `cut` before dropping that future.
 pub async fn http1<T, B>(
     stream: T,
     executor: &TrackedExecutor,
@@ -54,8 +57,8 @@ where
     executor.execute(async move {
         let served = tokio::select! {
             biased;
-            served = connection.with_upgrades() => served,
             () = when_woken(cut.cancelled()) => return,
+            served = connection.with_upgrades() => served,
         };
         if let Err(error) = served {
             tracing::debug!(target: log_target::HTTP, %error, "a connection to a target failed");
@@ -63,4 +66,45 @@ where
         let _ = running.send(Instant::now());
     });
     Ok((sender, request_line, ended))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::convert::Infallible;
+    use std::io::ErrorKind;
+    use std::time::Duration;
+
+    use futures_util::stream;
+    use http::Request;
+    use http_body::Frame;
+    use http_body_util::StreamBody;
+    use socket2::SockRef;
+    use tokio::io::AsyncReadExt as _;
+    use tokio::net::{TcpListener, TcpStream};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_cut_upload_has_no_orderly_end() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let socket = TcpStream::connect(address).await.unwrap();
+        // As with a tunnel, only a shutdown ends it in order.
+        let linger = Some(Duration::ZERO);
+        SockRef::from(&socket).set_linger(linger).unwrap();
+        let (mut target, _) = listener.accept().await.unwrap();
+
+        let executor = TrackedExecutor::new(CancellationToken::new());
+        let cut = CancellationToken::new();
+        let (mut sender, _, ended) = http1(socket, &executor, cut.clone()).await.unwrap();
+        let body = StreamBody::new(stream::pending::<Result<Frame<Bytes>, Infallible>>());
+        let response = sender.send_request(Request::put("/").body(body).unwrap());
+        target.read_u8().await.unwrap();
+
+        cut.cancel();
+        drop(response);
+        ended.await.unwrap_err();
+        let rest = target.read_to_end(&mut Vec::new()).await;
+        assert_eq!(rest.unwrap_err().kind(), ErrorKind::ConnectionReset);
+    }
 }

@@ -286,11 +286,13 @@ impl Upstream {
         if let Some(meter) = connection.meter.upgrade() {
             meter.set_client(delivery.access);
         }
-        // An upload that is given up must free its stream although the target does not read.
-        let upload = (!request.body().is_end_stream()).then(|| connection.cut.clone().drop_guard());
+        let is_upload = !request.body().is_end_stream();
         delivery.access.sending(&connection.route);
         let sent_at = Instant::now();
         let mut sent = pin!(connection.sender.try_send_request(request));
+        // An upload that is given up must free its stream although the target does not read. The guard is declared
+        // after `sent`, so that it is dropped first, and the target sees no orderly end.
+        let upload = is_upload.then(|| connection.cut.clone().drop_guard());
         let response = tokio::select! {
             biased;
             sent = &mut sent => sent.inspect_err(|error| {
