@@ -39,7 +39,7 @@ pub struct InvalidAllowRule {
 ///
 /// Check a name twice: before it is resolved, with [`permits_name`](Self::permits_name) (an address
 /// rule can still permit the resolved address), and then each resolved address, with
-/// [`permits_name_address`](Self::permits_name_address). Dial exactly the address that was checked. Methods without
+/// [`permits_resolved`](Self::permits_resolved). Dial exactly the address that was checked. Methods without
 /// a protocol are about TCP.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]

@@ -26,7 +26,7 @@ impl Lifetime {
     /// The time after which the certificate counts as expiring. `mesh:cert_expiry:due` in `alerts.yml` has the same rule.
     ///
     /// A signer renews a certificate before the last quarter of its life. One whose whole life is shorter than
-    /// [`WARNING_DAYS`] may come from a tool such as Vault Agent, which waits for up to 95% of it.
+    /// `WARNING_DAYS` may come from a tool such as Vault Agent, which waits for up to 95% of it.
     pub fn warning_start(self) -> i64 {
         let longest = WARNING_DAYS * DAY_SECS;
         let life = self
@@ -62,7 +62,7 @@ pub fn warning(not_after: i64, now: i64) -> Option<String> {
     }
 }
 
-/// Whether a failed renewal deserves a warning: in the last quarter of the lifetime, and the last [`WARNING_DAYS`].
+/// Whether a failed renewal deserves a warning: in the last quarter of the lifetime, and the last `WARNING_DAYS`.
 pub fn is_renewal_overdue(credentials: &Credentials, now: i64) -> bool {
     let end = credentials.not_after();
     let quarter = end.saturating_sub(credentials.not_before()) / 4;

@@ -14,7 +14,7 @@ use super::{
 /// All settings of a node, for `app::start` and `Bound::apply`.
 ///
 /// [`Loaded::into_settings`](super::Loaded::into_settings) returns those of a config file. In code, convert a
-/// [`ProxyConfig`](super::ProxyConfig) or an [`AgentConfig`](super::AgentConfig) with `Settings::from`. [`Settings::edit_config`]
+/// [`ProxyConfig`] or an [`AgentConfig`] with `Settings::from`. [`Settings::edit_config`]
 /// changes the fields of these structs, and the setters change further keys.
 #[derive(Debug, Clone)]
 pub struct Settings(#[doc(hidden)] pub NodeSpec<NodeConfig>);

@@ -71,7 +71,7 @@ type Enforcer = Box<dyn Fn(Arc<DenyList>) + Send + Sync>;
 /// The denials that a node enforces.
 ///
 /// Records apply whatever the disk does. A change takes two steps, so that a batch costs one rebuild: it is made in the
-/// [`State`], and [`Self::commit`] then passes the list in force to the node, and announces it in [`Self::status`]. The
+/// `State`, and `commit` then passes the list in force to the node, and announces it in [`Self::status`]. The
 /// lock is held meanwhile, so that a concurrent reload cannot drop an entry.
 ///
 /// `exchange.rs` merges the list with those of other nodes, and `storage.rs` saves it.
