@@ -3,6 +3,7 @@
 pub(crate) mod distance;
 mod https;
 pub(crate) mod interactive;
+pub(crate) mod ordinary;
 pub(crate) mod over;
 mod peers;
 pub(crate) mod phases;
@@ -38,20 +39,22 @@ pub(crate) struct CompareArgs {
     /// Runs only one short round.
     #[arg(long)]
     quick: bool,
-    /// The maximum number of rounds. The time limit can end the run earlier. Without it, `distance` has one round.
+    /// The maximum number of rounds. The time limit can end the run earlier. Without it, `distance` has one round,
+    /// and `ordinary` three.
     #[arg(long, value_name = "N")]
     rounds: Option<usize>,
     /// Measures only these loads.
     #[arg(long, value_enum, value_delimiter = ',', value_name = "LOAD,…")]
     loads: Vec<Load>,
-    /// Measures only these cases of the loads `distance` and `https`.
+    /// Measures only these cases of the loads `distance`, `https` and `ordinary`.
     #[arg(long, value_delimiter = ',', value_name = "CASE,…", value_parser = case_names())]
     cases: Vec<String>,
     /// The path between the two processes of each subject, for the loads `bulk`, `latency`, `connections`, `stalled`
     /// and `https`.
     #[arg(long, value_enum, value_name = "PATH", default_value_t = Over::Loopback)]
     over: Over,
-    /// The duration of each measurement of the loads `distance`, `https` and `interactive`, without its warm-up.
+    /// The duration of each measurement of the loads `distance`, `https`, `ordinary` and `interactive`, without its
+    /// warm-up.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=3600))]
     seconds: Option<u64>,
     /// The number of threads of each HTTPS front: shards of the proxy, workers of nginx. By default, the proxy has its
@@ -103,6 +106,8 @@ enum Load {
     Distance,
     /// HTTPS requests through a site. Needs nginx and h2load.
     Https,
+    /// The CPU time of HTTPS downloads over 20 ms, at 100 and 400 Mbit/s. Needs root and nginx.
+    Ordinary,
     /// One download beside 25 small requests a second.
     Interactive,
     /// UDP: packets per second, round trips over a link with packet loss, and idle flows.
@@ -111,7 +116,9 @@ enum Load {
 
 fn case_names() -> PossibleValuesParser {
     let distance = distance::CASES.iter().map(|case| case.name);
-    PossibleValuesParser::new(distance.chain(CASES.iter().map(|case| case.name)))
+    let https = CASES.iter().map(|case| case.name);
+    let ordinary = ordinary::CASES.iter().map(|case| case.name);
+    PossibleValuesParser::new(distance.chain(https).chain(ordinary))
 }
 
 impl CompareArgs {
@@ -193,6 +200,7 @@ async fn measure(args: &CompareArgs, machine: Machine) -> anyhow::Result<Report>
     let mut times = Times::new(args.quick);
     if let Some(time) = args.seconds.map(Duration::from_secs) {
         (times.distance, times.https, times.interactive) = (time, time, time);
+        times.ordinary = time;
     }
     let baseline = Relay::Plain.name().to_owned();
     let service = Service::start(tokio::runtime::Handle::current())?;
@@ -219,6 +227,7 @@ async fn measure(args: &CompareArgs, machine: Machine) -> anyhow::Result<Report>
 
     let has_distance = args.admits(Load::Distance, distance::requirements(), &mut bench.report)?;
     let has_https = args.admits(Load::Https, https::requirements(), &mut bench.report)?;
+    let has_ordinary = args.admits(Load::Ordinary, ordinary::requirements(), &mut bench.report)?;
 
     let path = args.over.open()?;
     if let Some(over) = args
@@ -237,6 +246,9 @@ async fn measure(args: &CompareArgs, machine: Machine) -> anyhow::Result<Report>
     // Some of the other loads create links of their own.
     drop(path);
 
+    if has_ordinary {
+        bench.ordinary(args).await?;
+    }
     if args.wants(Load::Interactive) {
         bench.interactive(args).await?;
     }

@@ -44,9 +44,6 @@ pub(crate) struct FleetArgs {
     /// The events to measure, separated by commas. The default is all.
     #[arg(long, value_enum, value_delimiter = ',')]
     events: Vec<Event>,
-    /// The proxies' `proxy.drain_deadline` in seconds, instead of its default.
-    #[arg(long, value_name = "N")]
-    drain_seconds: Option<u32>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -82,7 +79,7 @@ pub(crate) fn run(args: &FleetArgs) -> anyhow::Result<()> {
 
 async fn measure(count: usize, args: &FleetArgs) -> anyhow::Result<Column> {
     let web = mesh_harness::web::start().await?;
-    let mut deployment = Deployment::start(count, web.addr, args.drain_seconds).await?;
+    let mut deployment = Deployment::start(count, web.addr).await?;
     sleep(SETTLE).await;
     let mut column = measure_idle(&deployment).await?;
     eprintln!("{count} agents: {column:?}");
@@ -138,6 +135,10 @@ async fn measure_event(event: Event, deployment: &mut Deployment) -> anyhow::Res
     sleep(MARGIN).await;
 
     let began = cause(event, deployment).await?;
+    let reachable = match event {
+        Event::Outage => Some(deployment.all_reachable().await?),
+        Event::Rollout | Event::Failover => None,
+    };
     let recovered = deployment.recover().await?;
     let proxies = deployment.proxy_processes();
     let cpu = cpu_of(&proxies)?;
@@ -145,6 +146,9 @@ async fn measure_event(event: Event, deployment: &mut Deployment) -> anyhow::Res
     let visits = visitors.stop().await?;
 
     let mut rows = visit_rows(&visits, began);
+    if let Some(reachable) = reachable {
+        rows.push(("all connected once, s", seconds(reachable - began)));
+    }
     rows.push(("all connected twice, s", seconds(recovered - began)));
     // Only after an outage does the whole life of the proxies belong to the event.
     if event == Event::Outage {

@@ -6,6 +6,7 @@
 pub(crate) mod frames;
 pub(crate) mod health;
 pub(crate) mod namespace;
+pub(crate) mod timer;
 pub(crate) mod tun;
 pub(crate) mod udp;
 
@@ -14,7 +15,7 @@ use std::time::{Duration, Instant};
 
 use mesh_harness::sim::{Action, HEADER_BYTES, Link, LinkState};
 
-/// A packet is late if it leaves the emulator this long after its time. Timers have a resolution of a millisecond.
+/// A packet is late if it leaves the emulator this long after its time. Coarse timers have a resolution of a millisecond.
 const LATE: Duration = Duration::from_millis(5);
 
 /// The packets of a [`Wire`] so far.

@@ -1,7 +1,7 @@
 //! Benchmarks of complete tunnels, with real processes, sockets and time.
 //!
 //! ```sh
-//! cargo run --release -p mesh-benches -- compare            # about twenty minutes
+//! cargo run --release -p mesh-benches -- compare            # about 25 minutes
 //! cargo run --release -p mesh-benches -- compare --quick    # about five
 //! cargo run --release -p mesh-benches -- cpu_when_idle
 //! cargo run --release -p mesh-benches -- scale
@@ -32,6 +32,10 @@
 //! | [`resume`] | the cost of resumption for streams of `mesh forward` |
 //! | [`failover`] | waits and failures after a host or a path has failed silently |
 //! | [`fleet`] | the cost of many agents, and what visitors notice when their proxies fail or restart |
+//! | [`dialer`] | a program's dialer against a port of the binary |
+//! | [`stdio`] | the CPU time of ssh's downloads through `mesh forward --stdio` |
+//! | [`session`] | the start, the names, the idle time and the volumes of a developer's session |
+//! | [`access`] | the cost of `mesh access` with many sites |
 //! | [`beside`] | the comparison of requests with and without another load |
 //!
 //! `cargo bench -p mesh-benches` runs the benchmarks of single functions:
@@ -51,10 +55,12 @@
     reason = "measures real processes in real time, and prints the results"
 )]
 
+mod access;
 mod beside;
 mod compare;
 mod congestion;
 mod cpu_when_idle;
+mod dialer;
 mod failover;
 mod fleet;
 mod flood;
@@ -67,6 +73,8 @@ mod resume;
 mod scale;
 mod scrape;
 mod service;
+mod session;
+mod stdio;
 mod subjects;
 
 // Keeps cargo from reporting the dependency as unused. The benchmarks of single functions need it.
@@ -127,6 +135,18 @@ enum Command {
     /// Measures what many agents cost three proxies, and what visitors notice when these fail or restart. Needs root,
     /// and takes about a quarter of an hour.
     Fleet(fleet::FleetArgs),
+    /// Compares the library's `Dialer` with a port of the binary, on both kinds of tokio's runtime. Takes two minutes.
+    Dialer,
+    /// Compares a download by ssh through `mesh forward --stdio` with one through a forwarded port. Needs OpenSSH.
+    Stdio,
+    /// Measures a developer's session over an emulated link. Needs root, pasta, OpenSSH and sshfs, and takes about a
+    /// minute.
+    Session(session::SessionArgs),
+    /// Measures how the cost of `mesh access` grows with the number of sites.
+    Access,
+    /// Runs the program that `dialer` measures.
+    #[command(hide = true)]
+    DiallingProgram(dialer::ProgramArgs),
     /// Runs one hop of a relay.
     #[command(hide = true)]
     Relay(subjects::relay::HopArgs),
@@ -173,6 +193,26 @@ fn main() -> anyhow::Result<ExitCode> {
         }
         Command::Fleet(args) => {
             fleet::run(&args)?;
+            true
+        }
+        Command::Dialer => {
+            dialer::run()?;
+            true
+        }
+        Command::Stdio => {
+            stdio::run()?;
+            true
+        }
+        Command::Session(args) => {
+            session::run(&args)?;
+            true
+        }
+        Command::Access => {
+            access::run()?;
+            true
+        }
+        Command::DiallingProgram(args) => {
+            dialer::run_program(&args)?;
             true
         }
         Command::Relay(args) => {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Child, ChildStdout, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
@@ -26,7 +26,27 @@ pub(crate) struct Process {
 
 impl Process {
     /// Starts a process whose output is written to `<dir>/<name>.log`.
-    pub(crate) fn start(mut command: Command, dir: &Path, name: &str) -> anyhow::Result<Self> {
+    pub(crate) fn start(command: Command, dir: &Path, name: &str) -> anyhow::Result<Self> {
+        Self::spawn(command, dir, name, None)
+    }
+
+    /// Starts a process whose standard output is a pipe, and whose errors are written to `<dir>/<name>.log`.
+    pub(crate) fn start_piped(
+        command: Command,
+        dir: &Path,
+        name: &str,
+    ) -> anyhow::Result<(Self, ChildStdout)> {
+        let mut process = Self::spawn(command, dir, name, Some(Stdio::piped()))?;
+        let output = process.child.stdout.take().context("no pipe")?;
+        Ok((process, output))
+    }
+
+    fn spawn(
+        mut command: Command,
+        dir: &Path,
+        name: &str,
+        stdout: Option<Stdio>,
+    ) -> anyhow::Result<Self> {
         let log = dir.join(format!("{name}.log"));
         let file = File::create(&log)?;
         let child = command
@@ -34,7 +54,7 @@ impl Process {
             // A node must not find the state of an earlier run in the account's home.
             .env("STATE_DIRECTORY", format!("{name}.default-state"))
             .stdin(Stdio::null())
-            .stdout(file.try_clone()?)
+            .stdout(stdout.unwrap_or(file.try_clone()?.into()))
             .stderr(file)
             .spawn()
             .with_context(|| format!("cannot start {:?}", command.get_program()))?;
@@ -93,7 +113,7 @@ impl Process {
     }
 
     /// Sends SIGTERM until the process has exited. The second signal ends the drain of a node.
-    fn terminate(&mut self) -> anyhow::Result<()> {
+    pub(crate) fn terminate(&mut self) -> anyhow::Result<()> {
         let started = Instant::now();
         while self.child.try_wait()?.is_none() {
             ensure!(started.elapsed() < EXIT_PATIENCE, "it ignores SIGTERM");
@@ -203,14 +223,34 @@ fn thread_cpu(pid: u32) -> anyhow::Result<BTreeMap<PathBuf, Duration>> {
         let Ok(run) = fs::read_to_string(task.join("schedstat")) else {
             continue;
         };
-        let run = run
-            .split_whitespace()
-            .next()
-            .context("schedstat")?
-            .parse()?;
-        threads.insert(task, Duration::from_nanos(run));
+        threads.insert(task, parse_schedstat(&run)?);
     }
     Ok(threads)
+}
+
+/// The CPU time of the calling thread.
+pub(crate) fn own_thread_cpu() -> anyhow::Result<Duration> {
+    parse_schedstat(&fs::read_to_string("/proc/thread-self/schedstat")?)
+}
+
+fn parse_schedstat(text: &str) -> anyhow::Result<Duration> {
+    let nanos = text.split_whitespace().next().context("schedstat")?;
+    Ok(Duration::from_nanos(nanos.parse()?))
+}
+
+/// The children of a process, their children, and so on.
+pub(crate) fn descendants(pid: u32) -> Vec<u32> {
+    let mut found = Vec::new();
+    // A process or a thread may have ended since it was listed.
+    let tasks = fs::read_dir(format!("/proc/{pid}/task")).into_iter();
+    for task in tasks.flatten().flatten() {
+        let children = fs::read_to_string(task.path().join("children")).unwrap_or_default();
+        for child in children.split_whitespace().flat_map(str::parse) {
+            found.push(child);
+            found.extend(descendants(child));
+        }
+    }
+    found
 }
 
 /// The total CPU time of several processes.
@@ -263,6 +303,11 @@ pub(crate) fn find(program: &str, package: &str) -> anyhow::Result<PathBuf> {
 
 /// Runs a command. Returns an error if it fails.
 pub(crate) fn run(command: &mut Command) -> anyhow::Result<()> {
+    output(command).map(drop)
+}
+
+/// Runs a command, and returns its standard output. Returns an error if it fails.
+pub(crate) fn output(command: &mut Command) -> anyhow::Result<String> {
     let output = command
         .stdin(Stdio::null())
         .output()
@@ -273,7 +318,7 @@ pub(crate) fn run(command: &mut Command) -> anyhow::Result<()> {
         output.status,
         String::from_utf8_lossy(&output.stderr).trim()
     );
-    Ok(())
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
 #[cfg(test)]

@@ -2,6 +2,7 @@
 
 pub(crate) mod chart;
 mod markdown;
+pub(crate) mod ratios;
 
 use serde::Serialize;
 

@@ -28,6 +28,7 @@ use comfy_table::{Table, presets};
 use serde::Serialize;
 
 use crate::machine::Machine;
+use crate::report::ratios::shown;
 use crate::service::Service;
 use crate::subjects::node;
 
@@ -96,17 +97,6 @@ impl CurveData {
             table.add_row(std::iter::once(format!("{size:.0}")).chain(values));
         }
         format!("**{}**\n\n{table}\n", self.title)
-    }
-}
-
-/// Formats a value with its significant digits.
-fn shown(value: f64) -> String {
-    match value.abs() {
-        not_measured if not_measured.is_nan() => "–".to_owned(),
-        100.0.. => format!("{value:.0}"),
-        10.0.. => format!("{value:.1}"),
-        0.0995.. => format!("{value:.2}"),
-        _ => format!("{value:.4}"),
     }
 }
 

@@ -32,7 +32,7 @@ use crate::process::Process;
 use crate::service::{MESSAGE_BYTES, Mode, Service};
 
 /// The timeout for starting a tunnel.
-const START_PATIENCE: Duration = Duration::from_secs(20);
+pub(crate) const START_PATIENCE: Duration = Duration::from_secs(20);
 
 /// The timeout for one attempt to use it.
 const TRY_PATIENCE: Duration = Duration::from_secs(2);

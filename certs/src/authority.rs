@@ -161,15 +161,27 @@ impl Authority {
         self.issue_leaf(identity, &params, key, validity)
     }
 
-    /// Signs a request in PEM. It must be signed by its own key, and have exactly one identity, which belongs to
-    /// this cluster. Apart from the identity and the key, only the DNS names and IP addresses of the request are
-    /// used. The certificate expires with the authority at the latest.
+    /// Signs a request in PEM for the identity `expected`, which [`Self::identity`] returns.
+    ///
+    /// The sender of a request chooses its contents, so take `expected` from what you know about the sender, and never
+    /// from the request. The request must be signed by its own key, and have exactly this identity. The certificate
+    /// expires with the authority at the latest.
+    ///
+    /// Apart from the identity and the key, only the DNS names and IP addresses of the request are used. The certificate
+    /// of an agent or a user is valid only for TLS clients, so no client accepts it as a server for these names. That of
+    /// a proxy is valid for servers: unless you trust its sender, compare [`Signed::dns`] and [`Signed::ips`] before you
+    /// return it.
     ///
     /// # Errors
-    /// Returns an error if the request is invalid or belongs to another cluster, or if the authority is not valid
-    /// at any time of the requested validity.
-    pub fn sign(&self, csr_pem: &[u8], validity: &Validity) -> Result<Signed, AuthorityError> {
-        self.sign_with(csr_pem, validity, &Terms::default())
+    /// Returns an error if the request is invalid, has another identity or belongs to another cluster, or if the
+    /// authority is not valid at any time of the requested validity.
+    pub fn sign(
+        &self,
+        expected: &Identity,
+        csr_pem: &[u8],
+        validity: &Validity,
+    ) -> Result<Signed, AuthorityError> {
+        self.sign_with(expected, csr_pem, validity, &Terms::default())
     }
 
     /// Like [`Self::sign`], with terms. The certificate expires at their final end at the latest.
@@ -178,11 +190,19 @@ impl Authority {
     /// Returns the errors of [`Self::sign`].
     pub fn sign_with(
         &self,
+        expected: &Identity,
         csr_pem: &[u8],
         validity: &Validity,
         terms: &Terms,
     ) -> Result<Signed, AuthorityError> {
-        self.sign_requested(RequestedLeaf::from_pem(csr_pem)?, validity, terms)
+        let requested = RequestedLeaf::from_pem(csr_pem)?;
+        if requested.identity != *expected {
+            return Err(AuthorityError::OtherIdentity {
+                requested: Box::new(requested.identity),
+                expected: Box::new(expected.clone()),
+            });
+        }
+        self.sign_requested(requested, validity, terms)
     }
 
     pub(crate) fn sign_requested(
@@ -210,7 +230,9 @@ impl Authority {
         })
     }
 
-    fn identity(&self, kind: Kind, name: &NodeName) -> Identity {
+    /// Returns the identity with this kind and name in the authority's cluster.
+    #[must_use]
+    pub fn identity(&self, kind: Kind, name: &NodeName) -> Identity {
         Identity {
             cluster: self.cluster.clone(),
             kind,

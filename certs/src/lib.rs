@@ -42,6 +42,7 @@ mod provider;
 mod rejection;
 mod renewal;
 mod signatures;
+#[cfg(feature = "ssh")]
 #[doc(hidden)]
 pub mod ssh;
 #[doc(hidden)]

@@ -28,8 +28,8 @@ x-node: &node
   read_only: true
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
-  # Above drain_deadline (30s).
-  stop_grace_period: 45s
+  # Above the longest default of drain_deadline. A node ends as soon as it has drained.
+  stop_grace_period: 620s
 
 services:
   certs:

@@ -97,8 +97,8 @@ proxy:
   # By default, proxies prefer different nodes.
   topologySpreadConstraints: []
   priorityClassName: ""
-  # Keep it above `proxy.drain_deadline` in the config, which a large fleet needs to raise.
-  terminationGracePeriodSeconds: 45
+  # Above `proxy.drain_deadline`, whose default grows with the fleet up to 10 min. A pod ends as soon as it has drained.
+  terminationGracePeriodSeconds: 620
   podAnnotations: {}
   podLabels: {}
   extraEnv: []

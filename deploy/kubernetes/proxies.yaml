@@ -78,8 +78,8 @@ spec:
         app.kubernetes.io/name: mesh
     spec:
       enableServiceLinks: false
-      # Above the config's drain_deadline (30s).
-      terminationGracePeriodSeconds: 45
+      # Above the longest drain_deadline. The pod ends as soon as it has drained.
+      terminationGracePeriodSeconds: 620
       securityContext:
         fsGroup: 65532
         runAsGroup: 65532
@@ -139,11 +139,12 @@ spec:
             - { name: https, containerPort: 8443 }
             - { name: metrics, containerPort: 7481 }
           readinessProbe:
-            httpGet: { path: /readyz, port: metrics }
+            # The pod has to stay ready until the end of its drain: when a pod is not ready, kube-proxy drops the UDP
+            # flows of its agents. A pod that is being deleted gets no new connections anyway, as long as another one
+            # can serve them.
+            httpGet: { path: "/readyz?exclude=draining", port: metrics }
             periodSeconds: 2
-            # /readyz fails from the beginning of a drain, but the pod has to stay ready until its end (33 s): when
-            # a pod is not ready, kube-proxy drops the UDP flows of its agents. A pod that is being deleted gets no
-            # new connections anyway, as long as another one can serve them.
+            # An image of 0.6.0 ignores the query, and fails the probe during its drain (33 s).
             failureThreshold: 18
           livenessProbe:
             httpGet: { path: /healthz, port: metrics }

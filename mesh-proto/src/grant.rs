@@ -13,6 +13,7 @@
 mod glob;
 mod index;
 mod listing;
+mod overlap;
 mod pattern;
 mod permissions;
 mod review;
@@ -21,10 +22,12 @@ mod set;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::str::FromStr;
+use std::sync::OnceLock;
 
 use self::index::GrantIndex;
 #[doc(hidden)]
 pub use self::listing::{OfferedAgents, OfferedTargets, glob_intersection};
+use self::overlap::OverlapIndex;
 pub use self::pattern::{AgentPattern, DialScope, InvalidPattern, PrincipalPattern, TargetPattern};
 #[doc(hidden)]
 pub use self::permissions::Permissions;
@@ -200,6 +203,8 @@ pub struct Policy {
     by_group: BTreeMap<Permission, GrantIndex>,
     /// The grants with [`Permission::Dial`], by their agents.
     by_agent: GrantIndex,
+    /// The same grants, for searches with a pattern of agents. The first search builds it, because dials need none.
+    by_overlap: OnceLock<OverlapIndex>,
     has_default_dial: bool,
 }
 
@@ -239,6 +244,7 @@ impl Policy {
             by_principal,
             by_group,
             by_agent,
+            by_overlap: OnceLock::new(),
             has_default_dial,
         }
     }

@@ -50,6 +50,8 @@
 //!   connection has settled, not when it opens, because it may close again at once.
 //! - Many agents may lose a proxy or learn of a new one at the same time. Each then waits for a part of the spread: a
 //!   random part after a loss, and a part derived from the agent's name for a new proxy.
+//! - Agents that have lost all their connections go first. Each makes one attempt early in the spread, and its further
+//!   attempts after those of the whole fleet.
 //! - The spread also keeps new connections to the rate that the proxies chose. The bound of the wait after a failure is
 //!   at least twice the spread. While a connection is open, attempts to configured addresses are at least one spread
 //!   apart.
@@ -85,6 +87,7 @@ mod member;
 mod outcome;
 mod probe;
 mod rebalance;
+mod recovery;
 mod release;
 mod rendezvous;
 mod silent;
@@ -106,6 +109,7 @@ pub use member::{Member, MemberState};
 pub use probe::Probe;
 use probe::Probing;
 use rebalance::Rebalancing;
+use recovery::Recovery;
 pub use release::ReleaseReason;
 pub use rendezvous::{rank, sticky_score};
 
@@ -176,8 +180,10 @@ pub struct Pool {
     /// The number of duplicates in a row during a *discovery*, in which the pool tries a load balancer until it selects
     /// a missing proxy: see [`Pool::is_discovering`]. `None` if a failed attempt has ended the discovery.
     misses: Option<u8>,
-    /// The pool starts no attempt before this time.
+    /// The pool starts no attempt before this time, except for the first attempt of `recovery`.
     paced_until: Time,
+    /// The order of the attempts after the loss of all connections.
+    recovery: Recovery,
     /// The spread that applies: the longest one among the connections at the last announcement.
     spread: Duration,
     /// When the members or the number of wanted connections last changed.
@@ -228,6 +234,7 @@ impl Pool {
             duplicates: Cooldown::default(),
             misses: Some(0),
             paced_until: Time::ZERO,
+            recovery: Recovery::default(),
             spread: Duration::ZERO,
             view_changed: Time::ZERO,
             wanted: 0,
@@ -283,6 +290,7 @@ impl Pool {
         // Only an announcement recomputes the spread. That of a lost connection therefore still applies to the attempts
         // that replace it.
         self.spread = others.max().unwrap_or_default().max(spread);
+        self.record_connections();
     }
 
     /// Handles the announcement of a connection's proxy that it will stop `within` this time.
@@ -308,12 +316,11 @@ impl Pool {
         self.retire(now, &name, MemberState::Draining);
 
         // The replacement is needed well before the drain deadline, so its attempt begins in the first half of that
-        // time. A wait that is already running is shortened if necessary, but never extended.
-        let attempt_at = now + jitter.up_to(self.spread.min(within / 2));
-        if now < self.paced_until {
-            self.paced_until = self.paced_until.min(attempt_at);
-        } else {
-            self.paced_until = attempt_at;
+        // time. A running wait that ends by then is kept: another proxy may have reported this drain first, and the
+        // earlier of two random times would double the fleet's rate.
+        let bound = self.spread.min(within / 2);
+        if self.paced_until <= now || self.paced_until > now + bound {
+            self.paced_until = now + jitter.up_to(bound);
         }
     }
 
@@ -377,6 +384,7 @@ impl Pool {
             self.view_changed + self.limits.stable,
         ]
         .into_iter()
+        .chain(self.first_attempt_at())
         .chain(cooling)
         .chain(expiries)
         .chain(settling)

@@ -1,5 +1,7 @@
 //! docs/reference/library.md links every program in `library/examples/`, and shows only code of these programs.
 
+mod programs;
+
 use std::fs;
 use std::path::Path;
 

@@ -1,5 +1,10 @@
 //! The connector and the listener with hyper, tonic and axum. Each dial passes two proxies.
 
+mod control;
+mod life_cycle;
+mod mounted;
+mod support;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,14 +16,14 @@ use certs::{Authority, Credentials, Kind, Request, Validity};
 use futures_util::FutureExt as _;
 use hyper_util::client::legacy::Client;
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use mesh_tunnel::agent::{Caller, ListenError};
+use mesh_tunnel::Dialer;
+use mesh_tunnel::agent::Caller;
 use mesh_tunnel::app::{self, Bound, Parts};
 use mesh_tunnel::config::{AgentConfig, ProxyConfig, Settings, WebSocketListen};
 use mesh_tunnel::hooks::DialInfo;
 use mesh_tunnel::proto::Reason;
 use mesh_tunnel::proto::grant::{Grant, Permission};
-use mesh_tunnel::proxy::Dialer;
-use mesh_tunnel::{Agent, Connector, ConnectorError};
+use mesh_tunnel::{Agent, Connector};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -135,20 +140,15 @@ async fn the_uri_names_the_target() -> Result<()> {
     let connector = Connector::from(nodes.dialer.clone());
     assert_eq!(get(connector.clone(), &uri).await?, "page");
     for (uri, enforces_http, expected) in [
-        ("http://u:p@127.0.0.1/", true, "127.0.0.1:80"),
-        ("http://[::1]:81/", true, "[::1]:81"),
-        ("https://[::1]/", false, "[::1]:443"),
-        ("https://127.0.0.1/", true, "scheme"),
-        ("http://127.0.0.1:99999/", true, "invalid"),
+        ("http://u:p@127.0.0.1/", true, "reach 127.0.0.1:80 "),
+        ("http://[::1]:81/", true, "reach [::1]:81 "),
+        ("https://[::1]/", false, "reach [::1]:443 "),
+        ("https://127.0.0.1/", true, "does not begin with http://"),
+        ("http://127.0.0.1:99999/", true, "is not valid"),
     ] {
         let connector = connector.clone().enforce_http(enforces_http);
-        let found = match connector.oneshot(uri.parse()?).await {
-            Err(ConnectorError::Proxy(refused)) => refused.target.to_string(),
-            Err(ConnectorError::Scheme) => "scheme".to_owned(),
-            Err(ConnectorError::Target(_)) => "invalid".to_owned(),
-            other => format!("{other:?}"),
-        };
-        assert_eq!(found, expected, "{uri}");
+        let error = connector.oneshot(uri.parse()?).await.unwrap_err();
+        assert!(error.to_string().contains(expected), "{uri}: {error}");
     }
     Ok(())
 }
@@ -204,12 +204,10 @@ async fn a_listener_has_the_access_checks_of_other_services() -> Result<()> {
 
 #[tokio::test]
 async fn only_accepted_connections_outlast_their_listener() -> Result<()> {
-    let mut nodes = Nodes::start().await?;
+    let nodes = Nodes::start().await?;
     let mut listener = nodes.agent().listen("web")?;
-    assert!(matches!(
-        nodes.agent().listen("web"),
-        Err(ListenError::InUse(_))
-    ));
+    let error = nodes.agent().listen("web").unwrap_err();
+    assert!(error.to_string().contains("already has a service"));
     let mut accepted = nodes.dialer.dial("service:web").await?;
     let mut waiting = nodes.dialer.dial("service:web").await?;
     let (mut served, _) = listener.accept().await.unwrap();

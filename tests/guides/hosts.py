@@ -34,8 +34,8 @@ ADDRESSES = {
 }
 USERS = {"laptop": "alice", "bob-laptop": "bob"}
 ENVIRONMENT = {"PATH": "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "LC_ALL": "C.UTF-8"}
-# Seconds. This only ends runs that hang.
-PATIENCE = 60
+# Seconds. This only ends runs that hang. Beside the other tests, a command can take over ten times as long as alone.
+PATIENCE = 300
 
 
 class NotYet(PageError):

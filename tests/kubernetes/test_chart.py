@@ -206,6 +206,8 @@ class Chart(unittest.TestCase):
         chart = objects(f"{TEMPLATE} --set proxy.terminationGracePeriodSeconds=165")
         pod = chart["StatefulSet/mesh/proxy"]["spec"]["template"]["spec"]
         self.assertEqual(pod["terminationGracePeriodSeconds"], 165)
+        probe = pod["containers"][0]["readinessProbe"]
+        self.assertEqual((probe["httpGet"]["path"], probe["failureThreshold"]), ("/readyz?exclude=draining", 18))
 
     def test_proxies_mount_the_key_of_an_account_binding(self):
         pod = objects(f"{TEMPLATE} --set proxy.eabSecret=ca")["StatefulSet/mesh/proxy"]["spec"]["template"]["spec"]
@@ -497,10 +499,13 @@ class Chart(unittest.TestCase):
         parts = merged(ALL_PARTS, {"agent": {"tap": {"volumes": "read"}}}) | {"proxy": {"tokensSecret": "tokens", "readNeedsGrant": True}}
         for values in {}, parts, unconfined, openshift, published:
             before = essentials(released_chart(), values)
-            # The one intended difference, which concerns no right.
+            # The intended differences, which concern no right.
             for monitor in (item for item in before.values() if item["kind"] == "ServiceMonitor"):
                 monitor["spec"]["endpoints"][0]["honorLabels"] = True
-            for chart in "deploy/helm", "reused":
+            pod = before["StatefulSet/mesh/proxy"]["spec"]["template"]["spec"]
+            pod["containers"][0]["readinessProbe"]["httpGet"]["path"] = "/readyz?exclude=draining"
+            for chart, grace_seconds in ("deploy/helm", 620), ("reused", 45):
+                pod["terminationGracePeriodSeconds"] = grace_seconds
                 with self.subTest(chart=chart, values=values):
                     self.assertEqual(essentials(chart, merged(values, {"proxy": {"dialers": []}})), before)
 

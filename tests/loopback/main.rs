@@ -6,7 +6,6 @@
 
 mod clusters;
 mod command_line;
-mod embedding;
 mod grants;
 mod http_bad_input;
 mod mesh;

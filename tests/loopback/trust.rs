@@ -7,12 +7,10 @@
 //! | `handshakes` | certificates that each kind of connection accepts |
 //! | `resumption` | no resumption of TLS sessions |
 //! | `hooks` | hooks of an application that embeds a node |
-//! | `library` | the signer and the workload API of an agent that a program starts |
 //! | `support` | certificates, refused connections and dials for these tests |
 
 mod handshakes;
 mod hooks;
-mod library;
 mod names;
 mod peers;
 mod resumption;

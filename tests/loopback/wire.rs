@@ -26,6 +26,8 @@ use mesh_harness::fleet::Bystander;
 #[tokio::test]
 async fn hostile_bytes() -> Result {
     let bystander = Bystander::start().await?;
+    let registry = bystander.pair.proxy.0.registry();
+    registry.register(mesh_os::host::process_metrics()?)?;
     let memory = || {
         bystander
             .pair

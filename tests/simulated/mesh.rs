@@ -8,6 +8,7 @@ mod follow;
 mod joining;
 mod membership;
 mod outages;
+mod program;
 mod routes;
 mod seeds;
 mod silence;

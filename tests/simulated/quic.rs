@@ -11,9 +11,11 @@
 //! | [`congestion`] | both controllers get through loss, reordering and tiny queues |
 //! | [`links`] | `bbr` fills the links that agents have, keeps their queues short, and shares them |
 //! | [`reordering`] | late packets cost little rate, and are not sent again |
+//! | [`batches`] | bulk data on an ordinary link is acknowledged and read in batches |
 //!
 //! Flow control with real sockets is in `tests/loopback/streams`, and the memory of an idle stream in `tests/system/cost`.
 
+mod batches;
 mod congestion;
 mod distance;
 mod fast_paths;

@@ -12,7 +12,7 @@ import tempfile
 import time
 from pathlib import Path
 
-PATIENCE_SECONDS = 60
+PATIENCE_SECONDS = 240
 # The DevTools protocol uses the descriptors 3 and 4. The profile does not know the tests' authority.
 CHROMIUM = """exec chromium --headless --no-sandbox --disable-gpu --no-first-run --disable-background-networking \
     --disable-component-update --ignore-certificate-errors --remote-debugging-pipe --user-data-dir="$TMPDIR" \

@@ -21,7 +21,7 @@ use mesh_harness::processes::Fleet;
 use mesh_harness::services::Service;
 use mesh_harness::{Result, depth, http, probe};
 use node::Agent;
-use node::agent::AgentParts;
+use node::app::{self, Parts};
 use node::config::{AdminConfig, AdminListen, IngressAuth, ProxyConfig, QuicConfig, TokenTable};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::task::JoinSet;
@@ -123,7 +123,8 @@ async fn agents(pki: &Pki, proxies: &[Node], echo: &Service, size: usize) -> Res
             };
             let mut config = agent_config(pki, &name, &addresses, &allow)?;
             reduce_traffic(&mut config.common.quic);
-            agents.push(Agent::from_settings(config.into(), AgentParts::new())?);
+            let node = app::start(config.into(), Parts::current()).await?;
+            agents.extend(node.agent().cloned());
         }
         for agent in &agents[first..] {
             let mut connected = agent.connected();
@@ -419,7 +420,7 @@ async fn agent_serves_a_page() -> Result {
     let web: SocketAddr = "127.0.0.1:8000".parse()?;
     let service = service("web", web)?;
     let pair = Pair::start_with(
-        &[],
+        &[web.to_string()],
         |_| {},
         |config| {
             config.common.admin = admin();

@@ -303,7 +303,8 @@ async fn embedding_applications_cannot_dial_the_signer_as_a_proxy() -> Result {
     let credentials = Pki::new("example.com")?.issue(Kind::Proxy, "p1")?;
     let mut config = ProxyConfig::new(credentials, "blue".parse()?);
     config.common.quic.listen = free_port()?;
-    let proxy = node::Proxy::from_settings(config.into(), node::proxy::ProxyParts::new()).await?;
+    let node = node::app::start(config.into(), node::app::Parts::current()).await?;
+    let proxy = node.proxy().unwrap();
     for name in ["signer", "signer.example.com"] {
         let error = proxy.dialer(name)?.dial("service:renew").await.unwrap_err();
         assert!(

@@ -88,14 +88,17 @@ impl Case {
         Duration::from_millis(self.rtt_ms.into())
     }
 
-    /// The link. Its queue holds the data of one round trip, so that a sender can halve its window and keep it full.
     pub(crate) fn link(&self) -> Link {
-        let bits_per_s = u64::from(self.mbit_per_s) * 1_000_000;
-        let queue_bytes = bits_per_s / 8 * u64::from(self.rtt_ms) / 1_000;
-        Link::latency(self.rtt() / 2)
-            .limited(bits_per_s, queue_bytes as usize)
-            .lossy(f64::from(self.loss_percent) / 100.0)
+        link(self.rtt_ms, self.mbit_per_s).lossy(f64::from(self.loss_percent) / 100.0)
     }
+}
+
+/// A link whose queue holds the data of one round trip, so that a sender can halve its window and keep it full.
+pub(crate) fn link(rtt_ms: u32, mbit_per_s: u32) -> Link {
+    let bits_per_s = u64::from(mbit_per_s) * 1_000_000;
+    let queue_bytes = bits_per_s / 8 * u64::from(rtt_ms) / 1_000;
+    Link::latency(Duration::from_millis(rtt_ms.into()) / 2)
+        .limited(bits_per_s, queue_bytes as usize)
 }
 
 pub(super) fn requirements() -> anyhow::Result<()> {

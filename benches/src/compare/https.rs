@@ -14,25 +14,33 @@ pub(super) fn requirements() -> anyhow::Result<()> {
     h2load::binary().map(drop)
 }
 
-impl Bench {
-    pub(super) async fn https(&mut self, args: &CompareArgs, path: &OpenPath) {
-        let mut fronts = vec![Front::Node(Node::mtu_1500(&args.set))];
-        for peer in &args.peer {
-            fronts.extend(peer.node(&args.set).map(Front::Node));
+impl CompareArgs {
+    /// The selected fronts.
+    pub(super) fn fronts(&self) -> Vec<Front> {
+        let mut fronts = vec![Front::Node(Node::mtu_1500(&self.set))];
+        for peer in &self.peer {
+            fronts.extend(peer.node(&self.set).map(Front::Node));
             fronts.extend(peer.haproxy().map(Front::Haproxy));
             fronts.extend(peer.rathole().map(Front::NginxRathole));
         }
-        let websockets = [Node::websocket(&args.set), Node::plain_websocket(&args.set)];
+        let websockets = [Node::websocket(&self.set), Node::plain_websocket(&self.set)];
         let selected = websockets
             .into_iter()
-            .filter(|node| args.subject.iter().any(|wanted| wanted == node.name()));
+            .filter(|node| self.subject.iter().any(|wanted| wanted == node.name()));
         fronts.extend(
             selected
-                .chain(args.websocket_peers(&args.set))
+                .chain(self.websocket_peers(&self.set))
                 .map(Front::Node),
         );
         fronts.push(Front::TwoNginx);
-        fronts.retain(|front| args.wants_subject(front.name()));
+        fronts.retain(|front| self.wants_subject(front.name()));
+        fronts
+    }
+}
+
+impl Bench {
+    pub(super) async fn https(&mut self, args: &CompareArgs, path: &OpenPath) {
+        let fronts = args.fronts();
         if let Some(threads) = args.front_threads {
             self.report
                 .note(format!("Threads of each HTTPS front: {threads}."));

@@ -49,6 +49,14 @@ impl Over {
 }
 
 impl OpenPath {
+    /// Returns the link, if this process emulates it.
+    pub(crate) fn emulator(&self) -> Option<&TunLink> {
+        match self {
+            Self::Loopback | Self::Frames(_) => None,
+            Self::Emulated(link) => Some(link),
+        }
+    }
+
     /// Returns the address of this process that the far process of a subject can reach.
     pub(crate) fn service_ip(&self) -> IpAddr {
         match self {

@@ -7,7 +7,7 @@ use anyhow::{Context as _, bail, ensure};
 
 use crate::subjects::Subject;
 use crate::subjects::frp::Frp;
-use crate::subjects::node::Node;
+use crate::subjects::node::{Node, OTHER_NODE};
 use crate::subjects::rathole::Rathole;
 
 /// A tunnel and its binary, given as `NAME=PATH`.
@@ -37,7 +37,7 @@ impl FromStr for Peer {
             "frp" => Kind::Frp,
             "frp-quic" => Kind::FrpQuic,
             "haproxy" => Kind::Haproxy,
-            "node" => Kind::Node("other node, MTU 1500".into()),
+            "node" => Kind::Node(OTHER_NODE.into()),
             _ if name.starts_with("node-") => Kind::Node(name.into()),
             _ => bail!(
                 "{name:?} is unknown: use rathole, frp, frp-quic, haproxy, node or node-LABEL"

@@ -19,6 +19,8 @@ pub(crate) struct Times {
     pub(crate) distance_warm_up: Duration,
     pub(crate) distance: Duration,
     pub(crate) https: Duration,
+    /// The duration of downloads over an ordinary link.
+    pub(crate) ordinary: Duration,
     /// The duration of a download beside a few small requests.
     pub(crate) interactive: Duration,
     /// The duration of UDP packets over a link with packet loss.
@@ -44,6 +46,7 @@ impl Times {
                 distance_warm_up: Duration::from_secs(3),
                 distance: Duration::from_secs(2),
                 https: Duration::from_secs(1),
+                ordinary: Duration::from_secs(2),
                 interactive: Duration::from_secs(2),
                 udp_loss: Duration::from_secs(4),
                 rounds: 1,
@@ -63,6 +66,7 @@ impl Times {
                 distance_warm_up: Duration::from_secs(4),
                 distance: Duration::from_secs(6),
                 https: Duration::from_millis(1500),
+                ordinary: Duration::from_secs(3),
                 interactive: Duration::from_secs(5),
                 udp_loss: Duration::from_secs(8),
                 rounds: 5,

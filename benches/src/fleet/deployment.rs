@@ -12,6 +12,7 @@ use mesh_harness::binary::metrics;
 use mesh_harness::http;
 use mesh_harness::probe::eventually;
 use nix::sys::signal::Signal;
+use node::admin_api::Agents;
 use tempfile::TempDir;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
@@ -36,13 +37,14 @@ const PATIENCE: Duration = Duration::from_secs(600);
 /// The pause between two checks of the proxies.
 const POLL: Duration = Duration::from_millis(200);
 
+/// The pause between two lists of all agents, which cost the proxy much more than a check.
+const LIST_POLL: Duration = Duration::from_secs(1);
+
 #[derive(Debug)]
 pub(super) struct Deployment {
     pub(super) agent_count: usize,
     /// The web server that all agents allow.
     pub(super) target: SocketAddr,
-    /// The proxies' `proxy.drain_deadline`, if it is not the default.
-    drain_seconds: Option<u32>,
     /// The proxies that run.
     proxies: [Option<Process>; PROXIES],
     suspended: Vec<Process>,
@@ -56,17 +58,12 @@ pub(super) struct Deployment {
 impl Deployment {
     /// Starts all processes, and waits until the agents have connected. The caller must be in a private network
     /// namespace.
-    pub(super) async fn start(
-        agent_count: usize,
-        target: SocketAddr,
-        drain_seconds: Option<u32>,
-    ) -> anyhow::Result<Self> {
+    pub(super) async fn start(agent_count: usize, target: SocketAddr) -> anyhow::Result<Self> {
         let dir = tempfile::Builder::new().prefix("mesh-benches-").tempdir()?;
         create_cluster(dir.path(), "fleet.example.com")?;
         let mut deployment = Self {
             agent_count,
             target,
-            drain_seconds,
             proxies: Default::default(),
             suspended: Vec::new(),
             agents: Vec::new(),
@@ -90,7 +87,7 @@ impl Deployment {
         let dir = self.dir.path();
         for (index, slot) in self.proxies.iter_mut().enumerate() {
             if slot.is_none() {
-                let config = proxy_config(index, self.drain_seconds);
+                let config = proxy_config(index);
                 *slot = Some(start_proxy(dir, index, &config)?);
             }
         }
@@ -134,8 +131,30 @@ impl Deployment {
         Ok(())
     }
 
+    /// Waits until each agent has at least one connection, and returns that time.
+    pub(super) async fn all_reachable(&mut self) -> anyhow::Result<Instant> {
+        let began = self.wait_for_connections(self.agent_count).await?;
+        loop {
+            let listed_at = Instant::now();
+            let count = connected_agents().await?;
+            if count >= self.agent_count {
+                return Ok(listed_at);
+            }
+            ensure!(
+                began.elapsed() < PATIENCE,
+                "only {count} agents are connected after {PATIENCE:?}"
+            );
+            sleep(LIST_POLL).await;
+        }
+    }
+
     /// Waits until the running proxies have the connections of all agents, and returns that time.
     pub(super) async fn recover(&mut self) -> anyhow::Result<Instant> {
+        self.wait_for_connections(CONNECTIONS * self.agent_count)
+            .await
+    }
+
+    async fn wait_for_connections(&mut self, wanted: usize) -> anyhow::Result<Instant> {
         let began = Instant::now();
         loop {
             for process in self.proxies.iter_mut().flatten().chain(&mut self.agents) {
@@ -143,7 +162,7 @@ impl Deployment {
             }
             let shares = self.shares().await?;
             let connections: usize = shares.iter().map(|(_, connections)| connections).sum();
-            if connections >= CONNECTIONS * self.agent_count {
+            if connections >= wanted {
                 return Ok(Instant::now());
             }
             ensure!(
@@ -198,14 +217,32 @@ impl Deployment {
     }
 }
 
-fn proxy_config(index: usize, drain_seconds: Option<u32>) -> String {
-    let drain = drain_seconds.map_or_else(String::new, |seconds| {
-        format!("drain_deadline = \"{seconds}s\"\n")
-    });
+/// Returns the number of agents that are connected to any proxy, as the first proxy lists them.
+async fn connected_agents() -> anyhow::Result<usize> {
+    const FIRST_PAGE: &str = "/api/v1/agents?state=connected&limit=10000";
+    let mut path = FIRST_PAGE.to_owned();
+    let mut count = 0;
+    loop {
+        let response = http::get(addresses(0).admin, &path).await?;
+        ensure!(response.status == 200, "{}", response.text());
+        let page: Agents = serde_json::from_str(&response.text())?;
+        count += page.agents.len();
+        match page.next {
+            Some(after) => path = format!("{FIRST_PAGE}&after={after}"),
+            None => return Ok(count),
+        }
+    }
+}
+
+fn proxy_config(index: usize) -> String {
     let http = addresses(index).http;
+    // The proxy of an agent also checks the requests that its peers pass on.
+    let ingresses: Vec<_> = (0..PROXIES)
+        .map(|index| format!("ingress:{}", addresses(index).http))
+        .collect();
     format!(
-        "agent_connection_count = {CONNECTIONS}\n{drain}[[ingress]]\nkind = \"http\"\nlisten = \"{http}\"\n\
-         [[grant]]\nwho = [\"ingress:{http}\"]\nmay = [\"dial\"]\n"
+        "agent_connection_count = {CONNECTIONS}\n[[ingress]]\nkind = \"http\"\nlisten = \"{http}\"\n\
+         [[grant]]\nwho = {ingresses:?}\nmay = [\"dial\"]\n"
     )
 }
 

@@ -17,9 +17,10 @@ use tokio::runtime::Runtime;
 use tokio_tun::Tun;
 
 use super::namespace::{FAR, NEAR, Namespace};
+use super::timer::{Resolution, Timer};
 use super::{Wire, WireCounts};
 use crate::machine::Machine;
-use crate::process::run;
+use crate::process::{own_thread_cpu, run};
 
 /// The maximum size of an IP packet on the link, in bytes.
 pub(crate) const MTU: usize = 1500;
@@ -46,6 +47,15 @@ struct Shared {
 impl TunLink {
     /// Creates the link. `congestion` is the congestion control of TCP connections over it.
     pub(crate) fn new(link: Link, congestion: &str) -> anyhow::Result<Self> {
+        Self::with_resolution(link, congestion, Resolution::Coarse)
+    }
+
+    /// Creates the link with a given resolution of its timers.
+    pub(crate) fn with_resolution(
+        link: Link,
+        congestion: &str,
+        resolution: Resolution,
+    ) -> anyhow::Result<Self> {
         let shared = Arc::new(Shared {
             link: Mutex::new(link),
             counts: Mutex::default(),
@@ -64,8 +74,17 @@ impl TunLink {
                 far.tun(FAR, NEAR, congestion)?,
             ];
             let (a, b) = (Arc::new(a), Arc::new(b));
-            runtime.spawn(forward(a.clone(), b.clone(), 0, shared.clone()));
-            runtime.spawn(forward(b, a, 1, shared.clone()));
+            let epoch = Instant::now();
+            for (direction, (from, to)) in [(a.clone(), b.clone()), (b, a)].into_iter().enumerate()
+            {
+                let timer = Timer::new(resolution, epoch)?;
+                let shared = shared.clone();
+                runtime.spawn(async move {
+                    if let Err(error) = forward(&from, &to, timer, direction, &shared).await {
+                        eprintln!("the link has failed: {error}");
+                    }
+                });
+            }
         }
         Ok(Self {
             namespaces,
@@ -116,6 +135,12 @@ impl TunLink {
         })
     }
 
+    /// The CPU time of the link's thread so far, including the kernel's work on the packets that it delivers.
+    pub(crate) async fn cpu(&self) -> anyhow::Result<Duration> {
+        let runtime = self.runtime.as_ref().context("the link has stopped")?;
+        runtime.spawn(async { own_thread_cpu() }).await?
+    }
+
     /// The names of both namespaces.
     pub(crate) fn namespaces(&self) -> [String; 2] {
         [&self.namespaces[0], &self.namespaces[1]].map(|namespace| namespace.name.clone())
@@ -132,39 +157,33 @@ impl Drop for TunLink {
 }
 
 /// Forwards the packets of one direction.
-async fn forward(from: Arc<Tun>, to: Arc<Tun>, direction: usize, shared: Arc<Shared>) {
+async fn forward(
+    from: &Tun,
+    to: &Tun,
+    mut timer: Timer,
+    direction: usize,
+    shared: &Shared,
+) -> std::io::Result<()> {
     let mut wire = Wire::new(direction as u64 + 1);
     let mut packet = [0; MTU];
     loop {
-        let next_at = wire.next_at();
-        let arrival = async {
-            match next_at {
-                Some(at) => tokio::time::sleep_until(at.into()).await,
-                None => std::future::pending().await,
-            }
-        };
         tokio::select! {
             biased;
-            () = arrival => {
+            expired = timer.wait(wire.next_at()) => {
+                expired?;
                 while let Some(packet) = wire.pop(Instant::now()) {
                     wire.counts.refused += u64::from(to.try_send(&packet).is_err());
                 }
             }
-            received = from.recv(&mut packet) => match received {
-                Ok(bytes) => {
-                    let link = shared.link.lock();
+            received = from.recv(&mut packet) => {
+                let link = shared.link.lock();
+                wire.push(&link, Instant::now(), &packet[..received?]);
+                // A turn of this loop for each packet would cost more than the packet.
+                for _ in 1..BATCH_PACKETS {
+                    let Ok(bytes) = from.try_recv(&mut packet) else { break };
                     wire.push(&link, Instant::now(), &packet[..bytes]);
-                    // A turn of this loop for each packet would cost more than the packet.
-                    for _ in 1..BATCH_PACKETS {
-                        let Ok(bytes) = from.try_recv(&mut packet) else { break };
-                        wire.push(&link, Instant::now(), &packet[..bytes]);
-                    }
                 }
-                Err(error) => {
-                    eprintln!("the link has failed: {error}");
-                    return;
-                }
-            },
+            }
         }
         shared.counts.lock()[direction] = wire.counts;
     }

@@ -2,6 +2,7 @@
 
 pub(crate) mod clients;
 pub(crate) mod h2load;
+pub(crate) mod steady;
 
 use std::time::Duration;
 

@@ -5,10 +5,11 @@ use std::fmt::Write as _;
 use comfy_table::{Table, presets};
 
 use super::{Report, median};
-use crate::compare::{distance, interactive, udp};
+use crate::compare::{distance, interactive, ordinary, udp};
 use crate::loads::https;
 use crate::subjects::fronts::{NGINX_RATHOLE, TWO_NGINX};
 use crate::subjects::haproxy::HAPROXY;
+use crate::subjects::node::OTHER_NODE;
 use crate::subjects::rathole::RATHOLE;
 
 /// A column of a table: one metric of one load.
@@ -277,6 +278,7 @@ fn tables() -> Vec<(String, Vec<Column>)> {
             ],
         ));
     }
+    tables.extend(ordinary_tables());
     tables.extend(distance_tables());
     tables.extend(https_tables());
     let load = interactive::LOAD;
@@ -336,6 +338,34 @@ fn udp_tables() -> [(String, Vec<Column>); 4] {
             ],
         ),
     ]
+}
+
+fn ordinary_tables() -> impl Iterator<Item = (String, Vec<Column>)> {
+    ordinary::CASES.iter().map(|case| {
+        let load = case.name;
+        let cpu = |heading, metric| column(heading, load, metric, 1, false);
+        (
+            format!("{} ({load}); CPU in seconds per GiB", case.title()),
+            vec![
+                column("Mbit/s", load, "mbit_per_s", 0, false),
+                cpu("near user", "near_s_per_gib"),
+                cpu("near service", "far_s_per_gib"),
+                cpu("both (to other node)", "cpu_s_per_gib").relative_to(OTHER_NODE),
+                cpu("both (to two nginx)", "cpu_s_per_gib").relative_to(TWO_NGINX),
+                cpu("with emulator (to two nginx)", "with_emulator_s_per_gib")
+                    .relative_to(TWO_NGINX),
+                column(
+                    "small requests alone, p50, ms",
+                    load,
+                    "alone_p50_ms",
+                    1,
+                    false,
+                ),
+                column("beside it", load, "p50_ms", 1, false),
+                column("p90", load, "p90_ms", 1, false),
+            ],
+        )
+    })
 }
 
 fn distance_tables() -> impl Iterator<Item = (String, Vec<Column>)> {

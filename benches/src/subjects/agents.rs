@@ -11,8 +11,7 @@ use anyhow::{Context as _, bail};
 use certs::{Authority, Credentials, Issued, Kind, Request, Validity};
 use clap::Args;
 use mesh_proto::allow::AllowRule;
-use node::Agent;
-use node::agent::AgentParts;
+use node::app::{self, Parts};
 use node::config::{AgentConfig, Settings, TransportMode};
 
 use super::Place;
@@ -62,7 +61,8 @@ pub(crate) fn serve(args: &AgentsArgs) -> anyhow::Result<()> {
                 if args.websocket {
                     settings.set_transport_mode(TransportMode::WebSocket);
                 }
-                agents.push(Agent::from_settings(settings, AgentParts::new())?);
+                let node = app::start(settings, Parts::current()).await?;
+                agents.extend(node.agent().cloned());
             }
             for agent in &agents[first..] {
                 agent

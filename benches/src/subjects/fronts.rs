@@ -154,6 +154,17 @@ impl RunningFront {
         self.dir.path()
     }
 
+    /// The file that the target serves at `path`.
+    pub(crate) fn file(&self, path: &str) -> PathBuf {
+        self.dir().join(format!("www{path}"))
+    }
+
+    /// The ids of a process near the user, and of the one near the target.
+    pub(crate) fn ends(&self) -> Vec<u32> {
+        let ends = self.near.iter().take(1).chain([&self.far]);
+        ends.map(Process::id).collect()
+    }
+
     /// Waits for `time`, and returns the use of the CPUs near the user and near the target.
     pub(crate) async fn cpu_during(&self, time: Duration) -> anyhow::Result<[CpuUse; 2]> {
         let near: Vec<u32> = self.near.iter().map(Process::id).collect();

@@ -23,6 +23,9 @@ const WEBSOCKET_ONLY: &str = "transport = \"websocket\"\n";
 /// The name of the subject with packets of 1500 bytes.
 pub(crate) const NODE_1500: &str = "node, MTU 1500";
 
+/// The name of the build that `--peer node=PATH` adds.
+pub(crate) const OTHER_NODE: &str = "other node, MTU 1500";
+
 /// The binary that `--binary` has selected.
 static SELECTED: OnceLock<PathBuf> = OnceLock::new();
 

@@ -57,6 +57,16 @@ pub enum AuthorityError {
         /// The authority's cluster.
         own: Cluster,
     },
+    /// The request is for another identity than the caller expects.
+    #[error(
+        "the request is for {requested}, but only {expected} may be signed: create a request for that identity"
+    )]
+    OtherIdentity {
+        /// The identity in the request.
+        requested: Box<Identity>,
+        /// The identity that the caller expects.
+        expected: Box<Identity>,
+    },
     /// A key or certificate could not be generated.
     #[error("cannot create the certificate: {why}")]
     Generate {

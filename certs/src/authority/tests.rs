@@ -234,7 +234,9 @@ fn signed_requests_get_the_usages_of_their_kind() {
     for key in [KeyKind::Ed25519, KeyKind::EcdsaP256] {
         let csr =
             Csr::generate(requested.clone(), &["lb.example.com".to_owned()], &ips, key).unwrap();
-        let signed = authority.sign(csr.csr_pem().as_bytes(), &validity).unwrap();
+        let signed = authority
+            .sign(&requested, csr.csr_pem().as_bytes(), &validity)
+            .unwrap();
         assert_eq!(signed.identity, requested);
         let facts = only(&signed.cert_pem);
         assert_eq!(facts.uris, [requested.to_string()]);
@@ -250,6 +252,33 @@ fn signed_requests_get_the_usages_of_their_kind() {
 }
 
 #[test]
+fn a_request_for_another_identity_is_not_signed() {
+    let authority = authority();
+    let validity = Validity::between(DAY, 2 * DAY).unwrap();
+    let expected = authority.identity(Kind::Agent, &"a1".parse().unwrap());
+    for uri in [
+        "spiffe://example.com/proxy/a1",
+        "spiffe://example.com/user/a1",
+        "spiffe://example.com/agent/a2",
+        "spiffe://b.example.com/agent/a1",
+    ] {
+        let csr = Csr::generate(identity(uri), &[], &[], KeyKind::default()).unwrap();
+        let error = authority
+            .sign(&expected, csr.csr_pem().as_bytes(), &validity)
+            .unwrap_err();
+        assert!(
+            matches!(error, AuthorityError::OtherIdentity { .. }),
+            "{error}"
+        );
+        let text = error.to_string();
+        assert!(
+            text.contains(uri) && text.contains(&expected.to_string()),
+            "{text}"
+        );
+    }
+}
+
+#[test]
 fn a_request_cannot_ask_for_more_than_a_leaf() {
     let authority = authority();
     let key = KeyKind::default().generate().unwrap();
@@ -261,8 +290,13 @@ fn a_request_cannot_ask_for_more_than_a_leaf() {
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
     params.extended_key_usages = vec![rcgen::ExtendedKeyUsagePurpose::ServerAuth];
     let csr = params.serialize_request(&key).unwrap().pem().unwrap();
+    let expected = identity("spiffe://example.com/agent/a1");
     let signed = authority
-        .sign(csr.as_bytes(), &Validity::between(DAY, 2 * DAY).unwrap())
+        .sign(
+            &expected,
+            csr.as_bytes(),
+            &Validity::between(DAY, 2 * DAY).unwrap(),
+        )
         .unwrap();
     let facts = only(&signed.cert_pem);
     assert_eq!(facts.usages, ["client"]);
@@ -283,17 +317,22 @@ fn a_request_cannot_ask_for_more_than_a_leaf() {
 fn requests_that_are_not_signed() {
     let authority = authority();
     let validity = Validity::between(DAY, 2 * DAY).unwrap();
-    let sign = |sans: &[SanType]| {
+    let expected = identity("spiffe://example.com/agent/a1");
+    let sign_as = |expected: &Identity, sans: &[SanType]| {
         let key = KeyKind::default().generate().unwrap();
         let mut params = CertificateParams::default();
         params.subject_alt_names = sans.to_vec();
         let csr = params.serialize_request(&key).unwrap().pem().unwrap();
-        authority.sign(csr.as_bytes(), &validity).unwrap_err()
+        authority
+            .sign(expected, csr.as_bytes(), &validity)
+            .unwrap_err()
     };
+    let sign = |sans: &[SanType]| sign_as(&expected, sans);
     let uri = |uri: &str| SanType::URI(uri.try_into().unwrap());
     let own = uri("spiffe://example.com/agent/a1");
 
-    let error = sign(&[uri("spiffe://b.example.com/agent/a1")]);
+    let foreign = "spiffe://b.example.com/agent/a1";
+    let error = sign_as(&identity(foreign), &[uri(foreign)]);
     assert!(
         matches!(error, AuthorityError::OtherCluster { .. }),
         "{error}"
@@ -334,7 +373,7 @@ fn requests_that_are_not_signed() {
     );
 
     let error = authority
-        .sign(authority.ca_pem().as_bytes(), &validity)
+        .sign(&expected, authority.ca_pem().as_bytes(), &validity)
         .unwrap_err();
     assert!(
         matches!(error, AuthorityError::Csr(CsrError::NotACsr { .. })),

@@ -130,10 +130,18 @@ fn answers_need_the_identity_the_key_and_the_authority() {
     for (answer, expected) in [
         (issued.cert_pem, "does not match"),
         (
-            authority().sign(csr, &days(30)).unwrap().cert_pem,
+            authority()
+                .sign(current.identity(), csr, &days(30))
+                .unwrap()
+                .cert_pem,
             "not issued by",
         ),
-        (own.sign(csr, &days(1)).unwrap().cert_pem, "expired"),
+        (
+            own.sign(current.identity(), csr, &days(1))
+                .unwrap()
+                .cert_pem,
+            "expired",
+        ),
         (
             own.sign_requested(renamed, &days(30), &Terms::default())
                 .unwrap()

@@ -48,7 +48,7 @@ metadata:
     {{- merge $checksum ($own.podAnnotations | default dict) | toYaml | nindent 4 }}
 spec:
   enableServiceLinks: false
-  # Above the config's drain_deadline (30s).
+  # Above the longest drain_deadline. The pod ends as soon as it has drained.
   terminationGracePeriodSeconds: {{ $own.terminationGracePeriodSeconds | default 45 | int }}
   securityContext: {{- toYaml $root.Values.podSecurityContext | nindent 4 }}
   {{- with $root.Values.imagePullSecrets }}

@@ -69,11 +69,12 @@ spec:
             {{- end }}
             - { name: metrics, containerPort: 7481 }
           readinessProbe:
-            httpGet: { path: /readyz, port: metrics }
+            # The pod has to stay ready until the end of its drain: when a pod is not ready, kube-proxy drops the UDP
+            # flows of its agents. A pod that is being deleted gets no new connections anyway, as long as another one
+            # can serve them.
+            httpGet: { path: "/readyz?exclude=draining", port: metrics }
             periodSeconds: 2
-            # /readyz fails from the beginning of a drain, but the pod has to stay ready until its end (33 s): when
-            # a pod is not ready, kube-proxy drops the UDP flows of its agents. A pod that is being deleted gets no
-            # new connections anyway, as long as another one can serve them.
+            # An image of 0.6.0 ignores the query, and fails the probe during its drain (33 s).
             failureThreshold: 18
           livenessProbe:
             httpGet: { path: /healthz, port: metrics }

@@ -1,6 +1,7 @@
 //! Lists what grants cover, with the comparisons that decide dials.
 
 use super::glob::{glob_matches, glob_matches_in_label, globs_overlap};
+use super::overlap::OverlapIndex;
 use super::{DialScope, Grant, Permission, Policy};
 use crate::actor::UserAttributes;
 use crate::name::Cluster;
@@ -37,7 +38,7 @@ pub enum OfferedTargets<'a> {
 
 impl Policy {
     /// Returns the grants of [`Permission::Dial`] that may let one of `principals` reach one of `agents`, with their
-    /// positions. Like a dial, it takes the shorter list: that of the principals, or that of the agent.
+    /// positions. Like a dial, it takes the shorter list: that of the principals, or that of the agents.
     #[doc(hidden)]
     #[must_use]
     pub fn dial_grants_for(
@@ -60,18 +61,25 @@ impl Policy {
                     .collect(),
             );
         }
-        if let OfferedAgents::One(scope) = agents {
-            let names = scope.spellings(&self.own);
-            choices.push(
-                names
-                    .iter()
-                    .flat_map(|it| self.by_agent.matching(it))
-                    .collect(),
-            );
+        let count = |lists: &Vec<&[usize]>| lists.iter().map(|list| list.len()).sum::<usize>();
+        match agents {
+            OfferedAgents::Any => {}
+            OfferedAgents::One(scope) => {
+                let names = scope.spellings(&self.own);
+                let lists = names.iter().flat_map(|name| self.by_agent.matching(name));
+                choices.push(lists.collect());
+            }
+            OfferedAgents::Matching(pattern) => {
+                let index = self
+                    .by_overlap
+                    .get_or_init(|| OverlapIndex::new(&self.grants, &self.own));
+                let pattern = own_label(pattern, &self.own).unwrap_or(pattern);
+                // A longer search would cost more than the comparisons that it can save.
+                let steps_max = choices.first().map_or(self.grants.len(), count);
+                choices.extend(index.overlapping(pattern, steps_max));
+            }
         }
-        let shortest = choices
-            .iter()
-            .min_by_key(|lists| lists.iter().map(|it| it.len()).sum::<usize>());
+        let shortest = choices.into_iter().min_by_key(count);
         let Some(lists) = shortest else {
             let all = self.grants.iter().enumerate();
             return Vec::from_iter(all.filter(|(_, it)| it.may.contains(&Permission::Dial)));
@@ -171,7 +179,7 @@ fn short_name<'a>(glob: &'a str, own: &Cluster) -> &'a str {
 }
 
 /// Returns the first label of a pattern that covers agents of the cluster `own`. Its star can be in the cluster's name.
-fn own_label<'a>(glob: &'a str, own: &Cluster) -> Option<&'a str> {
+pub(super) fn own_label<'a>(glob: &'a str, own: &Cluster) -> Option<&'a str> {
     match glob.split_once('.') {
         Some((label, cluster)) => glob_matches_in_label(cluster, own.as_str()).then_some(label),
         None => Some(glob),

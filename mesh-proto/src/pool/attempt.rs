@@ -46,13 +46,17 @@ const MISSES_MAX: u8 = 64;
 /// During a discovery, proxies that have failed are not tried if the wait for the load balancer ends within this time.
 const DISCOVERY_WAIT_MAX: Duration = Duration::from_secs(2);
 
+/// The most configured addresses that an attempt tries beside its own.
+const ALTERNATIVES_MAX: usize = 3;
+
 /// A proxy that could be tried.
 type Candidate<'a> = (&'a NodeName, &'a KnownProxy);
 
 impl Pool {
     /// The next attempt, if one more connection is wanted and a proxy or address may be tried.
     pub(super) fn poll_attempt(&mut self, now: Time) -> Option<Action> {
-        if now < self.paced_until {
+        let is_first_due = self.first_attempt_at().is_some_and(|at| at <= now);
+        if now < self.paced_until && !is_first_due {
             return None;
         }
         let destination = self.choose_destination(now)?;
@@ -63,6 +67,7 @@ impl Pool {
         } else {
             self.tracker.acquire(now)?
         };
+        self.end_first_attempt_wait();
         Some(self.begin_attempt(lease, destination))
     }
 
@@ -93,6 +98,20 @@ impl Pool {
 
         self.fallback = Some(lease);
         Some(address)
+    }
+
+    /// Returns *alternatives* for the attempt to a configured address that has just begun: the next configured
+    /// addresses, so that a dead one does not cost its whole timeout.
+    ///
+    /// There are none once a proxy is known. Directed attempts then run in parallel, at the rate that the proxies have
+    /// requested.
+    pub fn alternatives(&self) -> Vec<String> {
+        if !self.members.is_empty() {
+            return Vec::new();
+        }
+        let count = ALTERNATIVES_MAX.min(self.addresses.len().saturating_sub(1));
+        let following = self.addresses.iter().cycle().skip(self.next_address);
+        following.take(count).cloned().collect()
     }
 
     /// Turns a directed attempt into one to a configured address, because its fallback has answered first.
@@ -288,6 +307,7 @@ impl Pool {
                 (
                     !self.is_silent(name),
                     !failed_tiers.contains(&tier(name)),
+                    self.is_first_choice(name),
                     wants_far && tier(name) > 0,
                     Reverse(tier(name)),
                     rendezvous::rank(&self.agent, name),
@@ -345,7 +365,16 @@ impl Pool {
         if !is_known || (connection.via_configured_address && !connection.settled) {
             self.configured_failed(now, jitter);
         }
-        self.pace(now, jitter.up_to(self.spread));
+        if self.is_recovering() {
+            self.spread_attempts(now, jitter);
+        } else {
+            let wait = jitter.up_to(self.spread);
+            self.pace(now, wait);
+            if self.in_use().next().is_none() {
+                // The running wait may have been meant for a further connection, behind those of the whole fleet.
+                self.paced_until = self.paced_until.min(now + wait);
+            }
+        }
     }
 
     /// Starts the wait for the configured addresses after a failed attempt, or after its connection has failed.

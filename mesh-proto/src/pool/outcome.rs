@@ -85,6 +85,9 @@ impl Pool {
         }
 
         self.forget_lost(&proxy);
+        if !has_other_connections {
+            self.first_connection_restored(now, jitter);
+        }
         if is_move {
             self.move_connected();
         }
@@ -142,6 +145,9 @@ impl Pool {
         let was_claimed = self.tracker.claimed_by(lease).is_some();
         self.tracker.release(lease);
 
+        if self.attempts.contains_key(&lease) {
+            self.repeat_first_attempt(now, jitter);
+        }
         match self.attempts.remove(&lease) {
             // A directed attempt has failed.
             Some(Some(proxy)) => {

@@ -5,7 +5,8 @@
 //!
 //! A failed proxy silences all its agents at once, and they must not all reconnect at once. The proxies therefore
 //! announce a *spread*: with a spread of 10 s, each agent waits a random time of up to 10 s. It does so by setting
-//! `paced_until`, before which the pool starts no connection attempt.
+//! `paced_until`, before which the pool starts no connection attempt. An agent without any connection
+//! [goes first](super::recovery).
 //!
 //! | term | meaning |
 //! |---|---|
@@ -44,7 +45,7 @@ impl Pool {
         } else if self.in_use().next().is_none() {
             // No connection is left, so the agent must connect soon. `pace` would keep a wait that is already running,
             // which may be longer.
-            self.paced_until = now + jitter.up_to(self.spread);
+            self.spread_attempts(now, jitter);
         } else if self.tracker.want() < self.tracker.desired().count() {
             // There are more proxies than wanted connections, so another proxy can replace this one.
             self.pace(now, jitter.up_to(self.spread));
@@ -117,7 +118,7 @@ impl Pool {
         // Some attempts of the fleet have reached the proxy before their agents received the reset. They have used up
         // the proxy's rate of new connections, so all agents pause first.
         let pause = (self.spread / 4).min(RETURN_PAUSE_MAX);
-        self.paced_until = now + pause + jitter.up_to(self.spread);
+        self.spread_attempts(now + pause, jitter);
         self.assert_invariants();
         abandoned
     }

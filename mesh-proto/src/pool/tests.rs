@@ -8,6 +8,7 @@ use crate::name::Generation;
 
 mod lost;
 mod members;
+mod recovery;
 mod release;
 mod silent;
 

@@ -12,7 +12,7 @@ pub const SUBPROTOCOL: &str = "mesh-transport.1";
 /// The header with the token that continues a QUIC connection on a new WebSocket.
 pub const TOKEN_HEADER: &str = "mesh-connection";
 
-/// The header with the name of the proxy that does not know a token.
+/// The header with the name of the proxy that does not know a token, or the address of the client.
 pub const PROXY_HEADER: &str = "mesh-proxy";
 
 /// The largest head of a request or response, in bytes.

@@ -257,6 +257,46 @@ fn full_outage_and_return() {
     }
 }
 
+#[test]
+fn agents_without_a_connection_go_first() {
+    for (proxies, count) in [(3, 2), (3, 3), (6, 3)] {
+        // Each proxy's agents need the spread at the rate of `BUDGET`.
+        let spread = seconds(50) * count / proxies;
+        let setup = Setup {
+            spread,
+            checked: false,
+            crash_noticed: seconds(60),
+            loss_noticed: millis(100),
+            ..Setup::default()
+        };
+        let mut world = World::new(setup)
+            .with_proxies(proxies as usize)
+            .with_agents(AGENTS, Some(count));
+        world.run(seconds(60));
+        for proxy in world.up() {
+            world.crash(proxy);
+            world.start(proxy);
+        }
+        let from = world.now.elapsed().as_secs();
+
+        world.run(spread / count + seconds(1));
+        let held: Vec<usize> = world
+            .agents
+            .iter()
+            .map(|agent| agent.serving().len())
+            .collect();
+        assert!(!held.contains(&0), "{count} of {proxies}: {held:?}");
+        assert!(held.iter().sum::<usize>() < AGENTS * 5 / 4, "{held:?}");
+
+        world.run(spread - spread / count);
+        assert_eq!(world.loads().iter().sum::<usize>(), AGENTS * count as usize);
+        for (most, mean, _) in rates(&world, from) {
+            assert!(mean <= BUDGET * 1.3, "{count} of {proxies}: {mean}");
+            assert!(most as f64 <= noise(BUDGET), "{count} of {proxies}: {most}");
+        }
+    }
+}
+
 /// Without an announced spread, a single agent reconnects as soon as its proxy has restarted.
 #[test]
 fn a_single_agent_reconnects_soon() {

@@ -1,60 +1,65 @@
 //! The HTTP listeners of a node. Both serve health and metrics. The admin listener is for operators, and also serves
 //! the admin API and its page.
 
-mod acme;
-mod agents;
-mod api;
-mod bundle;
-mod clients;
-mod deny;
-mod discovery;
 mod drain;
-mod error;
-mod events;
-mod guard;
-mod intercepts;
-mod log;
-mod mesh;
-mod node;
-mod page;
 mod rebind;
-mod rights;
-mod shared_config;
-mod state;
-mod tunnels;
-mod whole_mesh;
+
+// The admin API and its page.
+cfg_select! {
+    feature = "proxy" => {
+        mod acme;
+        mod agents;
+        mod api;
+        mod bundle;
+        mod clients;
+        mod deny;
+        mod discovery;
+        mod error;
+        mod events;
+        mod guard;
+        mod intercepts;
+        mod log;
+        mod mesh;
+        mod node;
+        mod page;
+        mod rights;
+        mod server;
+        mod shared_config;
+        mod state;
+        mod tunnels;
+        mod whole_mesh;
+
+        pub(crate) use self::server::ApiServer;
+        use mesh_proxy::{Closure, Phase, Start};
+    }
+    _ => {}
+}
 
 use std::io;
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::path::PathBuf;
 
 use axum::Router;
+use axum::extract::RawQuery;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodFilter, get, on};
-use mesh_config::{AdminListen, CommonConfig, MetricsConfig};
+use mesh_api::admin_api::{Problem, Status};
+use mesh_config::MetricsConfig;
 use mesh_io::http::serve;
 pub(crate) use mesh_io::http::serve::CLOSE_GRACE;
 use mesh_io::tasks::Tasks;
 use mesh_os::host::ADVICE;
-use mesh_proxy::{Closure, Phase, Start};
 use prometheus::Registry;
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
-use tokio_util::sync::CancellationToken;
 
-pub(crate) use self::api::routes as api;
-use self::clients::{AdminPort, AdminSocket};
 pub use self::drain::{DrainControl, DrainStateError};
-use self::guard::{AdminAuth, Guard, protect_socket};
-pub(crate) use self::page::routes as page;
+use self::rebind::BoundListener;
 pub(crate) use self::rebind::ListenerControl;
-use self::rebind::{AdminSettings, BoundListener};
-pub(crate) use self::state::{ApiState, Node};
+use crate::bound::{BoundNode, Role};
 use crate::log_target;
-use crate::reload::RoleHandle;
 
 /// An error that prevents a listener from starting.
 #[derive(Debug, thiserror::Error)]
@@ -89,6 +94,7 @@ fn port_remedy(error: &io::Error) -> String {
 #[derive(Debug, Clone)]
 pub enum Readiness {
     /// A proxy is ready while it serves and is not superseded.
+    #[cfg(feature = "proxy")]
     Proxy {
         phase: watch::Receiver<Phase>,
         start: watch::Receiver<Start>,
@@ -100,8 +106,22 @@ pub enum Readiness {
 }
 
 impl Readiness {
+    pub(crate) fn of(role: &Role) -> Self {
+        match role {
+            #[cfg(feature = "proxy")]
+            Role::Proxy(proxy) => Self::Proxy {
+                phase: proxy.readiness(),
+                start: proxy.starts(),
+                is_isolated: proxy.isolation(),
+                closure: proxy.closures(),
+            },
+            Role::Agent(agent) => Self::Agent(agent.connected()),
+        }
+    }
+
     pub fn check(&self) -> Result<&'static str, &'static str> {
         match self {
+            #[cfg(feature = "proxy")]
             Self::Proxy {
                 phase,
                 start,
@@ -123,20 +143,46 @@ impl Readiness {
         }
     }
 
+    /// Like [`Self::check`], but a drain alone does not fail it. Kubernetes drops the UDP flows of a pod that is not
+    /// ready, and the agents of a draining proxy need theirs until they have moved.
+    fn check_excluding_drain(&self) -> Result<&'static str, &'static str> {
+        match self {
+            #[cfg(feature = "proxy")]
+            Self::Proxy {
+                phase,
+                start,
+                closure,
+                ..
+            } => {
+                let is_draining = matches!(*phase.borrow(), Phase::Notice | Phase::Draining);
+                if is_draining && !start.borrow().is_superseded() && closure.borrow().is_none() {
+                    Ok("draining\n")
+                } else {
+                    self.check()
+                }
+            }
+            Self::Agent(_) => self.check(),
+        }
+    }
+
     /// Like [`Self::check`], and also fails while a proxy is isolated. Agents must still reach such a proxy.
     fn check_for_users(&self) -> Result<&'static str, &'static str> {
         let ready = self.check()?;
         match self {
+            #[cfg(feature = "proxy")]
             Self::Proxy { is_isolated, .. } if *is_isolated.borrow() => {
                 Err("isolated: no peer and no agent responds\n")
             }
-            Self::Proxy { .. } | Self::Agent(_) => Ok(ready),
+            #[cfg(feature = "proxy")]
+            Self::Proxy { .. } => Ok(ready),
+            Self::Agent(_) => Ok(ready),
         }
     }
 
     /// Whether the node may stay unready until another node changes its state.
     pub fn depends_on_other_nodes(&self) -> bool {
         match self {
+            #[cfg(feature = "proxy")]
             Self::Proxy { start, closure, .. } => {
                 start.borrow().is_superseded()
                     || closure.borrow().is_some_and(|it| it != Closure::Starting)
@@ -148,6 +194,7 @@ impl Readiness {
     /// Completes when the state may have changed. Never completes after the node has stopped.
     pub async fn changed(&mut self) {
         let changed = match self {
+            #[cfg(feature = "proxy")]
             Self::Proxy { phase, start, .. } => tokio::select! {
                 biased;
                 changed = phase.changed() => changed,
@@ -161,13 +208,73 @@ impl Readiness {
     }
 }
 
-/// Listeners that are bound, but do not serve yet.
+/// The node that the listeners report on.
+#[derive(Debug, Clone)]
+pub(crate) enum Node {
+    #[cfg(feature = "proxy")]
+    Proxy(mesh_proxy::ProxyReporter),
+    Agent(mesh_agent::AgentReporter),
+}
+
+impl Node {
+    pub(crate) fn of(role: &Role) -> Self {
+        match role {
+            #[cfg(feature = "proxy")]
+            Role::Proxy(proxy) => Self::Proxy(proxy.reporter()),
+            Role::Agent(agent) => Self::Agent(agent.reporter()),
+        }
+    }
+
+    /// Returns the state of the node, with its problems.
+    pub(crate) fn status(&self) -> Status {
+        match self {
+            #[cfg(feature = "proxy")]
+            Self::Proxy(proxy) => proxy.status(),
+            Self::Agent(agent) => agent.status(),
+        }
+    }
+
+    /// Returns the current problems, the most severe first.
+    pub(crate) fn problems(&self) -> Vec<Problem> {
+        match self {
+            #[cfg(feature = "proxy")]
+            Self::Proxy(proxy) => proxy.problems(),
+            Self::Agent(agent) => agent.problems(),
+        }
+    }
+}
+
+/// The metrics listener, which is bound if the config has one, but does not serve yet.
 #[derive(Debug)]
-pub(crate) struct Listeners {
-    metrics: Option<MetricsListener>,
-    admin: Option<AdminListener>,
-    default_socket: Option<(AdminSocket, PathBuf)>,
-    pub(crate) control: ListenerControl,
+pub(crate) struct MetricsServer(Option<MetricsListener>);
+
+impl MetricsServer {
+    pub(crate) fn bind(control: &ListenerControl, runtime: &Handle) -> Result<Self, AdminError> {
+        let _entered = runtime.enter();
+        let config = control.metrics.settings.now();
+        Ok(Self(bind_metrics(Option::as_ref(&config))?))
+    }
+
+    /// Serves until the node stops its servers.
+    pub(crate) fn serve(self, bound: &BoundNode, tasks: &mut Tasks, runtime: &Handle) {
+        let routes = open_routes(&bound.registry, &bound.readiness);
+        #[cfg(feature = "proxy")]
+        let routes = routes.merge(discovery::routes(&Node::of(&bound.role), &bound.readiness));
+        let served = bound.reload.listeners.metrics.clone().run(
+            self.0,
+            |config| bind_metrics(config.as_ref()),
+            move |listener, stop| Box::pin(serve::serve(listener.0, routes.clone(), stop)),
+            report_as(bound, "metrics.listen"),
+            bound.stop_servers.clone(),
+        );
+        tasks.spawn_on(served, runtime);
+    }
+}
+
+/// Returns the function that reports whether the listener of `key` is bound.
+fn report_as(bound: &BoundNode, key: &'static str) -> impl Fn(Option<&str>) + use<> {
+    let node = bound.reload.role.clone();
+    move |error| node.last_reload().set_listener_error(key, error)
 }
 
 #[derive(Debug)]
@@ -179,64 +286,12 @@ impl BoundListener for MetricsListener {
     }
 }
 
-#[derive(Debug)]
-enum AdminListener {
-    Tcp(AdminPort, Guard),
-    Unix(AdminSocket),
-}
-
-impl BoundListener for AdminListener {
-    fn address(&self) -> Option<SocketAddr> {
-        match self {
-            Self::Tcp(port, _) => Some(port.address),
-            Self::Unix(_) => None,
-        }
-    }
-}
-
-impl BoundListener for AdminSocket {
-    fn address(&self) -> Option<SocketAddr> {
-        None
-    }
-}
-
-/// Binds the configured listeners on `runtime`.
-pub(crate) async fn bind(config: &CommonConfig, runtime: &Handle) -> Result<Listeners, AdminError> {
-    let _entered = runtime.enter();
-    let control = ListenerControl::new(config);
-    Ok(Listeners {
-        metrics: bind_metrics(config.metrics.as_ref())?,
-        admin: bind_admin(&control.admin.settings.now())?,
-        default_socket: None,
-        control,
-    })
-}
-
 fn bind_metrics(config: Option<&MetricsConfig>) -> Result<Option<MetricsListener>, AdminError> {
     let Some(config) = config else {
         return Ok(None);
     };
     let (listener, address) = bind_tcp(config.listen, "metrics.listen")?;
     Ok(Some(MetricsListener(listener, address)))
-}
-
-fn bind_admin(settings: &AdminSettings) -> Result<Option<AdminListener>, AdminError> {
-    let Some(admin) = &settings.config else {
-        return Ok(None);
-    };
-    Ok(Some(match &admin.listen {
-        AdminListen::Tcp(address) => {
-            let port = AdminPort::bind(*address).map_err(|error| AdminError::Bind {
-                address: *address,
-                key: "admin.listen",
-                error,
-            })?;
-            let mut guard = Guard::new(port.address, admin.auth.clone());
-            guard.auth = settings.auth.clone();
-            AdminListener::Tcp(port, guard)
-        }
-        AdminListen::Unix(path) => AdminListener::Unix(bind_unix(path)?),
-    }))
 }
 
 fn bind_tcp(
@@ -255,124 +310,21 @@ fn bind_tcp(
     })
 }
 
-fn bind_unix(path: &Path) -> Result<AdminSocket, AdminError> {
-    AdminSocket::bind(path).map_err(|error| AdminError::Unix {
-        path: path.to_owned(),
-        error: match error.kind() == io::ErrorKind::AddrInUse {
-            true => error.kind().into(),
-            false => error,
-        },
-    })
-}
-
-impl Listeners {
-    /// Binds a socket that no setting asks for, so the node also runs without it.
-    pub(crate) fn add_default_socket(&mut self, path: &Path, runtime: &Handle) {
-        let _entered = runtime.enter();
-        match AdminSocket::bind(path) {
-            Ok(socket) => {
-                tracing::info!(target: log_target::ADMIN, path = %path.display(), "commands reach this node at its default socket");
-                self.default_socket = Some((socket, path.to_owned()));
-            }
-            Err(error) => {
-                tracing::info!(target: log_target::ADMIN, path = %path.display(), %error, "cannot listen on the default socket; for commands such as `mesh status`, set admin.listen");
-            }
-        }
-    }
-
-    /// Serves until `stop` is cancelled. `api` is called for each admin listener that is opened.
-    pub(crate) fn serve(
-        self,
-        tasks: &mut Tasks,
-        runtime: &Handle,
-        open: OpenRoutes,
-        api: impl Fn() -> Router + Send + Sync + 'static,
-        node: &RoleHandle,
-        stop: &CancellationToken,
-    ) {
-        let report_as = |key: &'static str| {
-            let node = node.clone();
-            move |error: Option<&str>| node.last_reload().set_listener_error(key, error)
-        };
-        let api = Arc::new(api);
-        if let Some((socket, path)) = self.default_socket {
-            let api = api.clone();
-            let served = self.control.default_socket.run(
-                Some(socket),
-                move |listen| Ok(rebind_default_socket(&path, listen.as_ref())),
-                move |socket, stop| Box::pin(serve::serve(socket, protect_socket(api()), stop)),
-                |_| (),
-                stop.clone(),
-            );
-            tasks.spawn_on(served, runtime);
-        }
-        let metrics = self.control.metrics.run(
-            self.metrics,
-            |config| bind_metrics(config.as_ref()),
-            move |listener, stop| Box::pin(serve::serve(listener.0, open.metrics.clone(), stop)),
-            report_as("metrics.listen"),
-            stop.clone(),
-        );
-        tasks.spawn_on(metrics, runtime);
-        let admin = self.control.admin.run(
-            self.admin,
-            bind_admin,
-            move |listener, stop| Box::pin(listener.serve(open.admin.clone().merge(api()), stop)),
-            report_as("admin.listen"),
-            stop.clone(),
-        );
-        tasks.spawn_on(admin, runtime);
-    }
-}
-
-/// The default socket gives way to a TCP listener, which may require a token, and to `admin.listen` with its own path.
-fn rebind_default_socket(path: &Path, listen: Option<&AdminListen>) -> Option<AdminSocket> {
-    match listen {
-        Some(AdminListen::Tcp(_)) => None,
-        Some(AdminListen::Unix(configured)) if configured == path => None,
-        Some(AdminListen::Unix(_)) | None => AdminSocket::bind(path).ok(),
-    }
-}
-
-impl AdminListener {
-    async fn serve(self, all: Router, stop: CancellationToken) {
-        match self {
-            Self::Tcp(port, guard) => serve::serve(port, guard.protect(all), stop).await,
-            Self::Unix(socket) => {
-                serve::serve(socket, protect_socket(all), stop).await;
-            }
-        }
-    }
-}
-
-/// The routes that each listener serves apart from the admin API.
-pub(crate) struct OpenRoutes {
-    metrics: Router,
-    admin: Router,
-}
-
-impl OpenRoutes {
-    pub(crate) fn new(registry: &Registry, readiness: &Readiness, node: &Node) -> Self {
-        let both = routes(registry, readiness);
-        Self {
-            metrics: both.clone().merge(discovery::routes(node, readiness)),
-            admin: both,
-        }
-    }
-}
-
 /// Returns the routes of both listeners.
-fn routes(registry: &Registry, readiness: &Readiness) -> Router {
+fn open_routes(registry: &Registry, readiness: &Readiness) -> Router {
     let (registry, readiness) = (registry.clone(), readiness.clone());
     let for_users = readiness.clone();
     // HAProxy checks with OPTIONS, unless its config names another method.
     let probe = MethodFilter::GET.or(MethodFilter::OPTIONS);
+    let ready = async move |RawQuery(query): RawQuery| {
+        health(match query.as_deref() {
+            Some("exclude=draining") => readiness.check_excluding_drain(),
+            _ => readiness.check(),
+        })
+    };
     Router::new()
         .route("/healthz", on(probe, async || "ok\n"))
-        .route(
-            "/readyz",
-            on(probe, async move || health(readiness.check())),
-        )
+        .route("/readyz", on(probe, ready))
         .route(
             "/readyz/users",
             on(probe, async move || health(for_users.check_for_users())),

@@ -1,75 +1,53 @@
 //! Assembles an agent: the tunnel's agent, the signer and developer sessions.
 
-use std::sync::Arc;
-
 use mesh_agent::AgentAssembly;
-use mesh_agent::extension::Extensions;
-use mesh_io::clock::WallClock;
-use mesh_io::net::{Network, SystemNetwork};
-use mesh_link::hooks::Hooks;
-use mesh_pool::PoolContext;
-use mesh_quic::random::Random;
+#[cfg(not(feature = "proxy"))]
+use mesh_config::Settings;
+#[cfg(not(feature = "proxy"))]
+use mesh_link::program::Error;
 use prometheus::Registry;
-use tokio::runtime::Handle;
 
-/// The dependencies of an agent, beside its config. The defaults are those of a real node.
-#[derive(Debug)]
-pub struct AgentParts {
-    /// The sockets and the resolver.
-    pub network: Arc<dyn Network>,
-    /// The registry for the metrics.
-    pub registry: Registry,
-    /// The source of randomness.
-    pub random: Random,
-    /// The clock that certificates are checked against.
-    pub clock: WallClock,
-    /// The application's hooks.
-    pub hooks: Hooks,
-    /// The runtimes over which connections are distributed.
-    pub shards: Vec<Handle>,
-}
+use crate::Parts;
 
-impl AgentParts {
-    /// Uses the system's network and clock, no hooks, and the caller's runtime.
-    ///
-    /// # Panics
-    /// Panics outside of a tokio runtime.
-    #[must_use]
-    pub fn new() -> Self {
-        Self {
-            network: Arc::new(SystemNetwork),
-            registry: Registry::new(),
-            random: Random::system(),
-            clock: WallClock::system(),
-            hooks: Hooks::default(),
-            shards: vec![Handle::current()],
-        }
+/// Returns the parts of an agent with all extensions. Its metrics go to `registry`.
+pub fn agent_assembly(parts: Parts, registry: Registry) -> AgentAssembly {
+    AgentAssembly {
+        network: parts.network,
+        registry,
+        random: parts.random,
+        clock: parts.clock,
+        hooks: parts.hooks,
+        shards: parts.runtimes.shards,
+        listeners: parts.listeners,
+        // The order of these calls is that of the services' precedence, and of the start of their tasks.
+        #[cfg(feature = "proxy")]
+        extend: |pool, extensions| {
+            mesh_signer::register(pool, extensions);
+            mesh_develop::register(pool, extensions);
+        },
+        #[cfg(not(feature = "proxy"))]
+        extend: |_, _| {},
     }
 }
 
-impl Default for AgentParts {
-    fn default() -> Self {
-        Self::new()
+/// Rejects the settings that a plain agent would ignore.
+#[cfg(not(feature = "proxy"))]
+pub(crate) fn check_plain(settings: &Settings) -> Result<(), Error> {
+    let spec = &settings.0;
+    let uses = [
+        (spec.common().admin.is_some(), "admin.listen"),
+        (!spec.sessions.workloads.is_empty(), "[[workload]]"),
+        (spec.renewal.serves.is_some(), "Settings::serve_renewals"),
+    ];
+    match uses.into_iter().find(|(is_used, _)| *is_used) {
+        Some((_, what)) => Err(needs_feature(what)),
+        None => Ok(()),
     }
 }
 
-/// Every way to start an agent passes through this conversion, so each agent has all extensions.
-impl From<AgentParts> for AgentAssembly {
-    fn from(parts: AgentParts) -> Self {
-        Self {
-            network: parts.network,
-            registry: parts.registry,
-            random: parts.random,
-            clock: parts.clock,
-            hooks: parts.hooks,
-            shards: parts.shards,
-            extend,
-        }
-    }
-}
-
-/// The order of these calls is that of the services' precedence, and of the start of their tasks.
-fn extend(pool: &Arc<PoolContext>, extensions: &mut Extensions) {
-    mesh_signer::register(pool, extensions);
-    mesh_develop::register(pool, extensions);
+#[cfg(not(feature = "proxy"))]
+pub(crate) fn needs_feature(what: &str) -> Error {
+    Error::new(format!(
+        "{what} needs the feature `proxy` of mesh-tunnel: enable it in Cargo.toml"
+    ))
 }

@@ -2,23 +2,14 @@
 
 use std::sync::Arc;
 
-use certs::Credentials;
 use mesh_config::{Reloaded, ReplacedCertificates, Settings};
 
-use super::{Bound, ReloadError, ReloadHandle};
-
-impl Bound {
-    /// Returns the credentials that new connections use.
-    #[must_use]
-    pub fn credentials(&self) -> Arc<Credentials> {
-        self.reload_handle().credentials()
-    }
-}
+use super::{ReloadError, ReloadHandle};
 
 impl ReloadHandle {
     /// Applies settings. If the node has renewed its certificate, the renewed one stays, unless they no longer
     /// trust its authority.
-    pub(super) fn apply_reload_keeping_renewal(
+    pub(crate) fn apply_reload_keeping_renewal(
         &self,
         mut settings: Settings,
     ) -> Result<Reloaded, ReloadError> {

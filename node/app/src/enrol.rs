@@ -1,5 +1,6 @@
 //! The enrolment of an agent. It precedes the start, because it decides the agent's name.
 
+use std::fmt::Display;
 use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,6 +10,7 @@ use http::StatusCode;
 use mesh_agent::applicant::SignerClient;
 use mesh_config::{AgentSpec, CredentialFiles, Enrolled, ReplacedCertificates, RoleSpec, Settings};
 use mesh_io::throttle::Throttle;
+use mesh_link::program::Error;
 use mesh_link::renewal::{self, AttemptError};
 use mesh_proto::backoff::Backoff;
 use rand::RngExt as _;
@@ -26,20 +28,19 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// How long an expired agent tries to reach a proxy before it exits.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// An enrolment has failed, and another attempt cannot succeed. The message has the remedy.
-#[derive(Debug, thiserror::Error)]
-#[error("cannot enrol: {0}")]
-#[non_exhaustive]
-pub struct EnrolError(String);
+/// Returns the error of an enrolment at which another attempt cannot succeed. `why` has the remedy.
+fn failure(why: impl Display) -> Error {
+    Error::new(format!("cannot enrol: {why}"))
+}
 
-/// If the settings have an enrolment certificate, obtains an identity from the signer, saves it in `agent.state_dir`,
-/// and returns the settings with it. Returns other settings unchanged. Call it before [`start`](super::start).
+/// If the settings have an enrolment certificate, obtains an identity from the signer, saves it in `agent.state_dir`
+/// and with the hook `on_renewed`, and returns the settings with it. Returns other settings unchanged. Call it before [`start`](crate::start()).
 ///
 /// It waits for a proxy and the signer without a time limit, also while they deny the saved identity that it would replace.
 ///
 /// # Errors
 /// If the enrolment file is rejected, or the state directory cannot be used.
-pub async fn enrol(mut settings: Settings, parts: &Parts) -> Result<Settings, EnrolError> {
+pub async fn enrol(mut settings: Settings, parts: &Parts) -> Result<Settings, Error> {
     let file = settings.credentials().clone();
     let Some(spec) = file.enrolment().and_then(|_| agent_spec(&settings)) else {
         return Ok(settings);
@@ -53,7 +54,7 @@ pub async fn enrol(mut settings: Settings, parts: &Parts) -> Result<Settings, En
             ErrorKind::StorageFull | ErrorKind::QuotaExceeded
         )
     {
-        return Err(EnrolError(format!(
+        return Err(failure(format!(
             "{} cannot be written ({}): name a --state-dir that this user may write",
             state.path.display(),
             error.kind()
@@ -67,7 +68,7 @@ pub async fn enrol(mut settings: Settings, parts: &Parts) -> Result<Settings, En
             .is_some_and(|end| parts.clock.unix_time() <= end)
     {
         let why = "the clock was set back, so the saved identity is valid again: restart the agent";
-        return Err(EnrolError(why.into()));
+        return Err(failure(why));
     }
     let mut replaced = ReplacedCertificates::default();
     replaced.insert(&file, &renewed.credentials);
@@ -82,6 +83,9 @@ pub async fn enrol(mut settings: Settings, parts: &Parts) -> Result<Settings, En
         );
         unsaved = Some(renewed.clone());
     }
+    if parts.hooks.store_certificate(&renewed).await.is_err() {
+        unsaved = Some(renewed.clone());
+    }
     let (name, until) = (
         &renewed.credentials.identity().name,
         renewed.credentials.not_after(),
@@ -94,13 +98,11 @@ pub async fn enrol(mut settings: Settings, parts: &Parts) -> Result<Settings, En
     Ok(settings)
 }
 
-async fn request(spec: &AgentSpec, parts: &Parts) -> Result<Renewed, EnrolError> {
+async fn request(spec: &AgentSpec, parts: &Parts) -> Result<Renewed, Error> {
     let Some(signer) = &spec.renewal.signer else {
-        return Err(EnrolError(
-            "tls.renew is \"off\": name the signer there".into(),
-        ));
+        return Err(failure("tls.renew is \"off\": name the signer there"));
     };
-    let client = start_client(spec, parts).map_err(|error| EnrolError(error.to_string()))?;
+    let client = start_client(spec, parts).map_err(failure)?;
     let (mut backoff, mut rng) = (
         Backoff::new(RETRY_FIRST, RETRY_MAX),
         parts.random.generator(),
@@ -113,13 +115,14 @@ async fn request(spec: &AgentSpec, parts: &Parts) -> Result<Renewed, EnrolError>
     } else {
         None
     };
+    let is_temporary = files.is_none() && parts.hooks.certificate_store.is_none();
     let result = loop {
-        let error = match client.request(signer, files.is_none(), previous).await {
+        let error = match client.request(signer, is_temporary, previous).await {
             Ok(renewed) => break Ok(renewed),
             Err(error) => error,
         };
         if let AttemptError::Rejected(_) | AttemptError::Refused(StatusCode::FORBIDDEN, _) = error {
-            break Err(EnrolError(format!(
+            break Err(failure(format!(
                 "{error}; use a new file of `mesh certs bundle enrol`, and check that the signer and all proxies have at least this version"
             )));
         }

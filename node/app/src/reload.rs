@@ -1,11 +1,12 @@
 //! Applies new settings to a running node.
 
+mod access;
+
 use std::collections::BTreeSet;
 use std::fmt::Debug;
 use std::sync::Arc;
 
 use certs::{Credentials, Identity};
-use mesh_config::snapshot::name_in_copy;
 use mesh_config::{
     AuthFile, AuthFiles, CommonConfig, ConfigErrors, DenyList, Reloaded, RoleSpec, Settings,
 };
@@ -14,8 +15,8 @@ use mesh_link::observe::problems::{LastReload, Rejection};
 use mesh_link::renewal::RenewalHistory;
 use mesh_log::Log;
 
-use super::{Bound, Role};
 use crate::admin::ListenerControl;
+use crate::bound::Role;
 use crate::log_target;
 
 /// A reload was rejected. The node keeps its config.
@@ -38,6 +39,7 @@ pub enum ReloadError {
         is: Identity,
     },
     /// The proxy cannot use the config's certificates.
+    #[cfg(feature = "proxy")]
     #[error(transparent)]
     Proxy(#[from] mesh_proxy::StartError),
 }
@@ -46,12 +48,10 @@ impl ReloadError {
     /// Returns the rejection that the admin API reports.
     #[doc(hidden)]
     pub fn rejection(&self) -> Rejection {
-        match self {
-            Self::Config(errors) => Rejection::from_errors(errors),
-            Self::Role | Self::Identity { .. } | Self::Proxy(_) => {
-                Rejection::from_message(self.to_string())
-            }
+        if let Self::Config(errors) = self {
+            return Rejection::from_errors(errors);
         }
+        Rejection::from_message(self.to_string())
     }
 }
 
@@ -64,47 +64,19 @@ pub trait ChangeCheck: Debug + Send + Sync {
 /// `None` if the settings do not come from watched files, as in an embedding program.
 pub(crate) type LiveChangeCheck = Arc<Live<Option<Arc<dyn ChangeCheck>>>>;
 
-impl Bound {
-    /// Applies the settings that a running node can change. The others take effect at the next start. Open
-    /// connections continue, except those to peers that the new settings do not trust, and those that they no
-    /// longer allow. An error changes nothing.
-    ///
-    /// # Errors
-    /// Returns a [`ReloadError`] if the settings do not fit the running node.
-    pub fn apply(&mut self, settings: Settings) -> Result<Reloaded, ReloadError> {
-        self.reload_handle().apply(settings)
-    }
-
-    /// Records that new settings could not be loaded, so that the node's status and metrics show a failed reload until
-    /// [`Bound::apply`] succeeds. Returns the error of that reload.
-    pub fn reject(&self, errors: ConfigErrors) -> ReloadError {
-        self.reload_handle().reject(errors)
-    }
-
-    #[doc(hidden)]
-    pub fn reload_handle(&self) -> ReloadHandle {
-        ReloadHandle {
-            role: RoleHandle::of(&self.role),
-            listeners: self.listeners.clone(),
-            log: self.log.clone(),
-            config_text: self.config_text.clone(),
-            change_check: self.change_check.clone(),
-        }
-    }
-}
-
-/// Applies settings to a node, also while [`Bound::notice`] or [`Bound::shutdown`] runs, because a drain may take hours.
-#[derive(Debug)]
+/// Applies settings to a node, also while it drains, which may take hours. It does not keep the node running.
+#[derive(Debug, Clone)]
 pub struct ReloadHandle {
-    role: RoleHandle,
-    listeners: ListenerControl,
-    log: Option<Log>,
+    pub(crate) role: RoleHandle,
+    pub(crate) listeners: ListenerControl,
+    pub(crate) log: Option<Log>,
     pub config_text: Arc<Live<String>>,
-    change_check: LiveChangeCheck,
+    pub(crate) change_check: LiveChangeCheck,
 }
 
 #[derive(Debug, Clone)]
 pub(crate) enum RoleHandle {
+    #[cfg(feature = "proxy")]
     Proxy(Arc<mesh_proxy::ProxyReload>),
     Agent(Arc<mesh_agent::AgentContext>),
 }
@@ -112,6 +84,7 @@ pub(crate) enum RoleHandle {
 impl RoleHandle {
     pub(crate) fn of(role: &Role) -> Self {
         match role {
+            #[cfg(feature = "proxy")]
             Role::Proxy(proxy) => Self::Proxy(Arc::new(proxy.reload_handle())),
             Role::Agent(agent) => Self::Agent(agent.shared()),
         }
@@ -119,6 +92,7 @@ impl RoleHandle {
 
     pub(crate) fn last_reload(&self) -> &LastReload {
         match self {
+            #[cfg(feature = "proxy")]
             Self::Proxy(proxy) => &proxy.settings.last_reload,
             Self::Agent(agent) => &agent.last_reload,
         }
@@ -126,7 +100,7 @@ impl RoleHandle {
 }
 
 impl ReloadHandle {
-    /// See [`Bound::apply`].
+    /// Applies the settings that a running node can change. An error changes nothing.
     pub fn apply(&self, settings: Settings) -> Result<Reloaded, ReloadError> {
         let result = self.apply_reload_keeping_renewal(settings);
         if let Ok(reloaded) = &result {
@@ -137,7 +111,7 @@ impl ReloadHandle {
         result
     }
 
-    /// See [`Bound::reject`].
+    /// Records that new settings could not be loaded, for the node's status and metrics. Returns the error of that reload.
     pub fn reject(&self, errors: ConfigErrors) -> ReloadError {
         let error = ReloadError::Config(errors);
         self.reloaded(Err(error.rejection()));
@@ -158,6 +132,7 @@ impl ReloadHandle {
     /// Applies a deny list, and nothing else.
     pub fn replace_deny_list(&self, list: &Arc<DenyList>) {
         match &self.role {
+            #[cfg(feature = "proxy")]
             RoleHandle::Proxy(proxy) => proxy.settings.revoke(list),
             RoleHandle::Agent(agent) => agent.revoke(list),
         }
@@ -166,9 +141,10 @@ impl ReloadHandle {
     /// Returns the files on the disk with the tokens and the authorities of clients that are in force.
     pub fn auth_files(&self) -> BTreeSet<AuthFile> {
         match &self.role {
+            #[cfg(feature = "proxy")]
             RoleHandle::Proxy(proxy) => {
                 let mut files = proxy.settings.config().auth_files();
-                files.retain(|file| name_in_copy(file.path()).is_none());
+                files.retain(|file| mesh_config::snapshot::name_in_copy(file.path()).is_none());
                 files
             }
             RoleHandle::Agent(agent) => agent.config().auth_files(),
@@ -180,6 +156,7 @@ impl ReloadHandle {
         // A renewal must not replace the credentials meanwhile.
         let _renewals = self.renewals().lock();
         match &self.role {
+            #[cfg(feature = "proxy")]
             RoleHandle::Proxy(proxy) => proxy.limit_auth(files)?,
             RoleHandle::Agent(agent) => agent.limit_auth(files),
         }
@@ -193,9 +170,23 @@ impl ReloadHandle {
 
     pub fn renewals(&self) -> &RenewalHistory {
         match &self.role {
+            #[cfg(feature = "proxy")]
             RoleHandle::Proxy(proxy) => &proxy.settings.renewals,
             RoleHandle::Agent(agent) => &agent.renewals,
         }
+    }
+
+    /// Returns the settings in force, without the cluster's deny list.
+    pub(crate) fn settings(&self) -> Settings {
+        let mut settings = match &self.role {
+            #[cfg(feature = "proxy")]
+            RoleHandle::Proxy(proxy) => {
+                Arc::unwrap_or_clone(proxy.settings.config()).into_settings()
+            }
+            RoleHandle::Agent(agent) => Arc::unwrap_or_clone(agent.config()).into_settings(),
+        };
+        Arc::make_mut(&mut settings.0.deny).shared = None;
+        settings
     }
 
     pub(super) fn credentials(&self) -> Arc<Credentials> {
@@ -213,6 +204,7 @@ impl ReloadHandle {
         }
         let log_filter = settings.log().filter.clone();
         let mut reloaded = match (&self.role, settings.0.into_role()) {
+            #[cfg(feature = "proxy")]
             (RoleHandle::Proxy(proxy), RoleSpec::Proxy(spec)) => {
                 // A snapshot must not arrive between these two steps; the caller holds the lock of the renewals.
                 proxy.apply(
@@ -222,10 +214,9 @@ impl ReloadHandle {
                 )?
             }
             (RoleHandle::Agent(agent), RoleSpec::Agent(spec)) => agent.reload(*spec),
-            (RoleHandle::Proxy(_), RoleSpec::Agent(_))
-            | (RoleHandle::Agent(_), RoleSpec::Proxy(_)) => {
-                return Err(ReloadError::Role);
-            }
+            #[cfg(feature = "proxy")]
+            (RoleHandle::Proxy(_), RoleSpec::Agent(_)) => return Err(ReloadError::Role),
+            (RoleHandle::Agent(_), RoleSpec::Proxy(_)) => return Err(ReloadError::Role),
         };
         self.listeners.apply(&self.common());
         match &self.log {
@@ -242,14 +233,16 @@ impl ReloadHandle {
 
     fn common(&self) -> CommonConfig {
         match &self.role {
+            #[cfg(feature = "proxy")]
             RoleHandle::Proxy(proxy) => proxy.settings.config().common.clone(),
             RoleHandle::Agent(agent) => agent.config().common.clone(),
         }
     }
 
     /// Stores the result of a reload of the config.
-    fn reloaded(&self, result: Result<(), Rejection>) {
+    pub(crate) fn reloaded(&self, result: Result<(), Rejection>) {
         match &self.role {
+            #[cfg(feature = "proxy")]
             RoleHandle::Proxy(proxy) => proxy.settings.reloaded(result),
             RoleHandle::Agent(agent) => agent.reloaded(result),
         }

@@ -2,12 +2,10 @@
 
 use std::time::Duration;
 
-use mesh_agent::Agent;
 use mesh_config::testing::Files;
-use mesh_config::{NodeSpec, Role, RoleConfig, RoleStartError, Settings, resolve};
-use mesh_proxy::Proxy;
+use mesh_config::{NodeSpec, RoleConfig, Settings, resolve};
 
-use super::{AgentParts, Bound, Parts, ProxyParts, start};
+use super::{Bound, Parts, start};
 
 /// Returns a key of the public structs, and one beside them.
 fn keys(spec: &NodeSpec<impl RoleConfig>) -> (Duration, usize) {
@@ -20,7 +18,7 @@ fn settings(files: &Files, role: &str, text: &str) -> Settings {
 
 /// Reloads with both keys changed and unchanged in turn, while another thread reads them.
 fn reload_while_reading(
-    bound: &mut Bound,
+    bound: &Bound,
     first: &Settings,
     read: impl Fn() -> (Duration, usize) + Send,
 ) {
@@ -36,7 +34,11 @@ fn reload_while_reading(
         });
         loop {
             for settings in [&second, first] {
-                let changed = bound.apply(settings.clone()).unwrap().changed;
+                let changed = bound
+                    .reload_handle()
+                    .apply(settings.clone())
+                    .unwrap()
+                    .changed;
                 let deadline = format!("{}.drain_deadline", settings.role());
                 assert_eq!(changed, ["tls.deny", &deadline]);
             }
@@ -52,15 +54,15 @@ async fn readers_never_see_a_part_of_a_reload() {
     let files = Files::new();
     let text = "quic.listen = '127.0.0.1:0'\nproxy.drain_notice = '0s'";
     let first = settings(&files, "proxy", text);
-    let mut proxy = start(first.clone(), Parts::current()).await.unwrap();
+    let proxy = start(first.clone(), Parts::current()).await.unwrap();
     let live = proxy.proxy().unwrap().settings();
-    reload_while_reading(&mut proxy, &first, || keys(&live.config()));
+    reload_while_reading(&proxy, &first, || keys(&live.config()));
 
     let text = format!("agent.proxies = '{}'", proxy.proxy().unwrap().quic_addr());
     let first = settings(&files, "agent", &text);
-    let mut agent = start(first.clone(), Parts::current()).await.unwrap();
+    let agent = start(first.clone(), Parts::current()).await.unwrap();
     let live = agent.agent().unwrap().shared();
-    reload_while_reading(&mut agent, &first, || keys(&live.config()));
+    reload_while_reading(&agent, &first, || keys(&live.config()));
     agent.shutdown().await;
     proxy.shutdown().await;
 }
@@ -70,7 +72,7 @@ async fn a_rejected_config_is_a_problem_until_settings_apply() {
     let files = Files::new();
     let text = "quic.listen = '127.0.0.1:0'\nproxy.drain_notice = '0s'";
     let valid = settings(&files, "proxy", text);
-    let mut bound = start(valid.clone(), Parts::current()).await.unwrap();
+    let bound = start(valid.clone(), Parts::current()).await.unwrap();
     let problems = |bound: &Bound| bound.proxy().unwrap().reports().status().problems.len();
     let before = problems(&bound);
     bound.reject(resolve(&files.sources("proxy", "unknown = 1", &[])).unwrap_err());
@@ -78,31 +80,6 @@ async fn a_rejected_config_is_a_problem_until_settings_apply() {
     bound.apply(valid).unwrap();
     assert_eq!(problems(&bound), before);
     bound.shutdown().await;
-}
-
-#[tokio::test]
-async fn a_role_starts_alone_only_with_its_own_settings() {
-    let files = Files::new();
-    let of_proxy = settings(&files, "proxy", "quic.listen = '127.0.0.1:0'");
-    let other = Agent::from_settings(of_proxy.clone(), AgentParts::new());
-    assert!(matches!(other, Err(RoleStartError::OtherRole(Role::Proxy))));
-    let proxy = Proxy::from_settings(of_proxy, ProxyParts::new())
-        .await
-        .unwrap();
-
-    let of_agent = settings(
-        &files,
-        "agent",
-        &format!("agent.proxies = '{}'", proxy.quic_addr()),
-    );
-    let other = Proxy::from_settings(of_agent.clone(), ProxyParts::new()).await;
-    assert!(matches!(other, Err(RoleStartError::OtherRole(Role::Agent))));
-    let agent = Agent::from_settings(of_agent, AgentParts::new()).unwrap();
-    agent
-        .connected()
-        .wait_for(|count| *count > 0)
-        .await
-        .unwrap();
 }
 
 #[test]

@@ -18,19 +18,15 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let mut hangups = signal(SignalKind::hangup())?;
     let mut interrupts = signal(SignalKind::interrupt())?;
     let settings = config::load(&sources)?.into_settings();
-    let mut node = app::start(settings, Parts::current()).await?;
+    let node = app::start(settings, Parts::current()).await?;
     loop {
         tokio::select! {
             _ = hangups.recv() => {}
             _ = interrupts.recv() => break,
         }
-        let result = match config::load(&sources) {
-            Ok(loaded) => node.apply(loaded.into_settings()),
-            Err(errors) => Err(node.reject(errors)),
-        };
-        match result {
+        match node.reload(&sources) {
             Ok(reloaded) => eprintln!("{reloaded:?}"),
-            Err(error) => eprintln!("nothing has changed: {error}"),
+            Err(error) => eprintln!("only removals of access apply: {error}"),
         }
     }
     node.shutdown().await;

@@ -3,49 +3,21 @@
 use std::task::{Context, Poll};
 
 use http::Uri;
-use hyper_util::client::legacy::connect::{Connected, Connection};
 use hyper_util::rt::TokioIo;
-use mesh_io::net::{BoxFuture, delegate};
-use mesh_proto::{InvalidTarget, Target};
-use tokio::io::{AsyncRead, AsyncWrite};
+use mesh_io::net::BoxFuture;
+use mesh_proto::{InvalidTarget, Reason, Target};
 
-use crate::proxy::router::DialError;
-use crate::{agent, proxy};
+use crate::{DialError, Dialer, Stream};
 
 /// Connects hyper's `Client`, or tonic's `Endpoint::connect_with_connector`, through one agent.
 ///
-/// Create it from the dialer of a proxy or of an agent. The dialled agent resolves the host of each URI.
+/// Create it from a [`Dialer`]. The dialled agent resolves the host of each URI. [`DialError::find_in`] finds the reason
+/// in the error of a client.
 #[derive(Debug, Clone)]
 pub struct Connector {
-    dialer: AnyDialer,
+    dialer: Dialer,
     target: Option<Target>,
     enforces_http: bool,
-}
-
-#[derive(Debug, Clone)]
-enum AnyDialer {
-    Proxy(proxy::Dialer),
-    Agent(agent::Dialer),
-}
-
-/// A [`Connector`] could not connect.
-#[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum ConnectorError {
-    /// The URI has another scheme than `http`.
-    #[error(
-        "the URI does not begin with http://; for TLS, add it above this connector, and call `enforce_http(false)`"
-    )]
-    Scheme,
-    /// The URI's host and port are not a valid target.
-    #[error(transparent)]
-    Target(#[from] InvalidTarget),
-    /// The dial of a proxy was refused.
-    #[error(transparent)]
-    Proxy(#[from] DialError),
-    /// The dial of an agent failed.
-    #[error(transparent)]
-    Agent(#[from] agent::DialerError),
 }
 
 impl Connector {
@@ -64,24 +36,15 @@ impl Connector {
         self
     }
 
-    fn new(dialer: AnyDialer) -> Self {
-        Self {
-            dialer,
-            target: None,
-            enforces_http: true,
-        }
-    }
-
-    async fn connect(self, uri: Uri) -> Result<TokioIo<ConnectorStream>, ConnectorError> {
+    async fn connect(self, uri: Uri) -> Result<TokioIo<Stream>, DialError> {
         if self.enforces_http && uri.scheme_str() != Some("http") {
-            return Err(ConnectorError::Scheme);
+            return Err(DialError::new(
+                Reason::BadTarget,
+                "the URI does not begin with http://; for TLS, add it above this connector, and call `enforce_http(false)`",
+            ));
         }
         let target = self.target.map_or_else(|| target_of(&uri), Ok)?;
-        let stream = match self.dialer {
-            AnyDialer::Proxy(dialer) => dialer.dial_target(target).await?,
-            AnyDialer::Agent(dialer) => proxy::Stream::Tunnel(dialer.dial_target(target).await?),
-        };
-        Ok(TokioIo::new(ConnectorStream { stream }))
+        Ok(TokioIo::new(self.dialer.dial_target(target).await?))
     }
 }
 
@@ -99,21 +62,19 @@ fn target_of(uri: &Uri) -> Result<Target, InvalidTarget> {
     format!("{host}:{port}").parse()
 }
 
-impl From<proxy::Dialer> for Connector {
-    fn from(dialer: proxy::Dialer) -> Self {
-        Self::new(AnyDialer::Proxy(dialer))
-    }
-}
-
-impl From<agent::Dialer> for Connector {
-    fn from(dialer: agent::Dialer) -> Self {
-        Self::new(AnyDialer::Agent(dialer))
+impl From<Dialer> for Connector {
+    fn from(dialer: Dialer) -> Self {
+        Self {
+            dialer,
+            target: None,
+            enforces_http: true,
+        }
     }
 }
 
 impl tower::Service<Uri> for Connector {
-    type Response = TokioIo<ConnectorStream>;
-    type Error = ConnectorError;
+    type Response = TokioIo<Stream>;
+    type Error = DialError;
     type Future = BoxFuture<'static, Result<Self::Response, Self::Error>>;
 
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
@@ -123,29 +84,4 @@ impl tower::Service<Uri> for Connector {
     fn call(&mut self, uri: Uri) -> Self::Future {
         Box::pin(self.clone().connect(uri))
     }
-}
-
-/// A connection that a [`Connector`] has opened.
-#[derive(Debug)]
-pub struct ConnectorStream {
-    stream: proxy::Stream,
-}
-
-impl Connection for ConnectorStream {
-    fn connected(&self) -> Connected {
-        let connected = Connected::new();
-        // An agent that is leaving would wait for this stream while it is idle in the pool.
-        if matches!(&self.stream, proxy::Stream::Tunnel(stream) if stream.single_use) {
-            connected.poison();
-        }
-        connected
-    }
-}
-
-impl AsyncRead for ConnectorStream {
-    delegate!(stream: poll_read);
-}
-
-impl AsyncWrite for ConnectorStream {
-    delegate!(stream: writes, poll_flush, poll_shutdown);
 }

@@ -11,25 +11,24 @@
 //!
 //! | task | item |
 //! |---|---|
-//! | open a stream to a target behind an agent | [`Proxy::dialer`], [`Agent::dialer`] |
+//! | open a stream to a target behind an agent | [`Dialer`] |
 //! | send requests with hyper or tonic | [`Connector`] |
-//! | serve from the agent's own process | [`Agent::listen`] |
-//! | wait for an agent | [`Proxy::wait_for`] |
-//! | refuse a dial | [`hooks::Authorizer`] |
+//! | accept agents on the port of your web server | [`Proxy::service`] |
+//! | admit agents, authorize dials, store certificates | [`hooks::Hooks`] |
+//! | follow the agents that are online, or remove one | [`Proxy::events`], [`Proxy::disconnect`] |
+//! | serve from the agent's own process | [`app::Parts::listen`] |
+//! | issue and renew certificates | [`certs::Authority`], [`config::Settings::serve_renewals`] |
 //! | read config files and join files | [`config::load`] |
-//! | issue certificates | [`certs`] |
 //!
 //! This crate knows nothing of the command line. Your program keeps its own threads, signals and log.
 
 mod connector;
 mod exports;
 
-pub use certs;
-/// Names, targets, principals and grants.
-pub use mesh_proto as proto;
-pub use mesh_quic::random;
+pub use mesh_agent::Agent;
+pub use mesh_link::program::{DialError, Dialer, Error, Stream};
+#[cfg(feature = "proxy")]
+pub use mesh_proxy::Proxy;
 
-pub use self::agent::Agent;
-pub use self::connector::{Connector, ConnectorError, ConnectorStream};
+pub use self::connector::Connector;
 pub use self::exports::*;
-pub use self::proxy::Proxy;

@@ -1,4 +1,5 @@
-//! The signer: the services of an agent that has the key of the cluster's authority.
+//! The signer: the services of an agent that has the key of the cluster's authority. A program that embeds a proxy can
+//! run its renewals there instead.
 //!
 //! | file | contents |
 //! |---|---|
@@ -29,9 +30,14 @@ mod sso;
 use std::sync::Arc;
 
 use mesh_agent::extension::{Extensions, ServiceErrors};
-use mesh_config::AgentSpec;
+use mesh_config::{AgentSpec, RenewalSettings};
+use mesh_io::clock::WallClock;
+use mesh_link::denied;
+use mesh_link::renewal::{LocalSigner, SignerHost};
 use mesh_pool::PoolContext;
 use mesh_proto::name::ServiceName;
+use mesh_proto::principal::Principal;
+use rustls_pki_types::CertificateDer;
 
 use self::renew::{RenewService, Signer};
 pub use self::sso::{CheckedProvider, check_provider as check_sso_provider};
@@ -58,6 +64,11 @@ pub fn register(pool: &Arc<PoolContext>, extensions: &mut Extensions) {
     extensions.services.push(Arc::new(sso));
 }
 
+/// Returns the signer for a proxy, if its program has passed the key of the authority.
+pub fn for_proxy(settings: &RenewalSettings) -> Option<Arc<dyn LocalSigner>> {
+    Some(Signer::new(settings)?)
+}
+
 /// What the signer uses of its agent.
 #[derive(Debug)]
 struct SignerContext {
@@ -81,5 +92,19 @@ impl SignerContext {
                 };
             });
         }
+    }
+}
+
+impl SignerHost for SignerContext {
+    fn clock(&self) -> &WallClock {
+        &self.pool.clock
+    }
+
+    fn check_certificate(&self, certificate: &CertificateDer<'_>) -> Result<(), String> {
+        denied::check_certificate(&self.config(), certificate)
+    }
+
+    fn is_own(&self, principal: &Principal) -> bool {
+        matches!(principal, Principal::Agent(name) if *name == self.pool.name)
     }
 }

@@ -18,15 +18,15 @@ use mesh_api::admin_api::{DenyRequest, Person, PersonQuery};
 use mesh_api::sso::{PERSON_PATH, web};
 use mesh_config::{Lifetimes, LifetimesFile, RenewalSettings};
 use mesh_io::http::serve;
-use mesh_io::net::BoxFuture;
+use mesh_io::net::{BoxFuture, Socket};
 use mesh_link::denied;
 use mesh_link::quic::TunnelStream;
-use mesh_link::renewal::{self, RenewBody, RenewedBody};
+use mesh_link::renewal::{self, LocalSigner, RenewBody, RenewedBody, SignerHost};
 use mesh_pool::connections::ProxyConnectionHandle;
 use mesh_proto::principal::Principal;
 use mesh_proto::target::Target;
 use mesh_proto::wire::{Dial, Refused};
-use tokio::io::AsyncReadExt as _;
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
 use tokio::sync::SemaphorePermit;
 
 use crate::SignerContext;
@@ -92,35 +92,53 @@ impl StreamServer for RenewService {
         stream: TunnelStream,
         _: Option<SemaphorePermit<'a>>,
     ) -> BoxFuture<'a, ()> {
-        let principal = dial.principal.clone();
-        Box::pin(serve(
+        let caller = Caller {
+            agent: self.agent.clone(),
+            signer: self.signer.clone(),
+            principal: dial.principal.clone(),
+        };
+        let renewal = renewal_route(
             self.agent.clone(),
             self.signer.clone(),
-            principal,
-            stream,
-        ))
+            dial.principal.clone(),
+        );
+        let routes = Router::new()
+            .route(denied::SIGNER_PATH, post(deny))
+            .route(PERSON_PATH, post(person))
+            .route(web::START_PATH, post(sso::web::start))
+            .route(web::REDEEM_PATH, post(sso::web::redeem))
+            .with_state(caller)
+            .merge(renewal);
+        Box::pin(serve(routes, stream))
     }
 }
 
-/// Serves one request of `principal`.
-async fn serve(
-    agent: Arc<SignerContext>,
-    signer: Arc<Signer>,
-    principal: Principal,
-    mut stream: TunnelStream,
-) {
-    let routes = Router::new()
+/// In a proxy, the signer only renews and enrols. Single sign-on needs the config of an agent.
+impl LocalSigner for Signer {
+    fn serve(
+        self: Arc<Self>,
+        host: Arc<dyn SignerHost>,
+        principal: Principal,
+        socket: Box<dyn Socket>,
+    ) -> BoxFuture<'static, ()> {
+        Box::pin(serve(renewal_route(host, self, principal), socket))
+    }
+}
+
+fn renewal_route(host: Arc<dyn SignerHost>, signer: Arc<Signer>, principal: Principal) -> Router {
+    let caller = RenewingCaller {
+        host,
+        signer,
+        principal,
+    };
+    Router::new()
         .route(renewal::PATH, post(renew))
-        .route(denied::SIGNER_PATH, post(deny))
-        .route(PERSON_PATH, post(person))
-        .route(web::START_PATH, post(sso::web::start))
-        .route(web::REDEEM_PATH, post(sso::web::redeem))
-        .layer(DefaultBodyLimit::max(renewal::BODY_BYTES_MAX))
-        .with_state(Caller {
-            agent,
-            signer,
-            principal,
-        });
+        .with_state(caller)
+}
+
+/// Serves one request.
+async fn serve(routes: Router, mut stream: impl AsyncRead + AsyncWrite + Send + Unpin) {
+    let routes = routes.layer(DefaultBodyLimit::max(renewal::BODY_BYTES_MAX));
     let exchange = async {
         let mut options = hyper::server::conn::http1::Builder::new();
         options
@@ -146,8 +164,16 @@ pub(crate) struct Caller {
     pub(crate) principal: Principal,
 }
 
+/// Like [`Caller`], for a renewal, which a proxy can serve too.
+#[derive(Clone)]
+struct RenewingCaller {
+    host: Arc<dyn SignerHost>,
+    signer: Arc<Signer>,
+    principal: Principal,
+}
+
 async fn renew(
-    State(caller): State<Caller>,
+    State(caller): State<RenewingCaller>,
     body: Result<Bytes, BytesRejection>,
 ) -> Result<Json<RenewedBody>, RequestError> {
     let who = &caller.principal;
@@ -191,12 +217,12 @@ async fn renew(
 }
 
 fn sign(
-    caller: &Caller,
+    caller: &RenewingCaller,
     body: &[u8],
     lifetimes: Option<Lifetimes>,
 ) -> Result<Signed, RequestError> {
-    let Caller {
-        agent,
+    let RenewingCaller {
+        host,
         signer,
         principal,
     } = caller;
@@ -204,9 +230,9 @@ fn sign(
         let why = "expected JSON with request and certificate in PEM, and signature in base64";
         RequestError(StatusCode::BAD_REQUEST, why.into())
     })?;
-    let now = agent.pool.clock.tls_time();
+    let now = host.clock().tls_time();
     // No signer could renew this one after its expiry.
-    let is_own = *principal == Principal::Agent(agent.pool.name.clone());
+    let is_own = host.is_own(principal);
     let grace_secs = if is_own { 0 } else { signer.grace_secs };
     let mut refused = StatusCode::FORBIDDEN;
     let signed =
@@ -214,9 +240,13 @@ fn sign(
             .authority
             .renew_or_enrol_for(&request, now, grace_secs, |applicant, leaf| {
                 check_principal(applicant, principal)?;
-                denied::check_certificate(&agent.config(), leaf)?;
-                denied::check_previous(&agent.config(), previous.as_deref())
-                    .inspect_err(|_| refused = StatusCode::CONFLICT)?;
+                host.check_certificate(leaf)?;
+                // The certificate that a machine had before it enrols again needs no proof, because it can only cause a
+                // refusal of its sender.
+                if let Some(previous) = previous.as_deref() {
+                    host.check_certificate(&previous.into())
+                        .inspect_err(|_| refused = StatusCode::CONFLICT)?;
+                }
                 if let Applicant::Identity(_) = applicant {
                     let admitted = signer
                         .limits

@@ -4,14 +4,12 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mesh_tunnel::agent::DialerError as AgentDialerError;
 use mesh_tunnel::app::{self, Parts};
 use mesh_tunnel::certs::{Authority, Credentials, Kind, Request, Validity};
 use mesh_tunnel::config::{AgentConfig, ProxyConfig, Settings, WebSocketListen};
 use mesh_tunnel::hooks::{Connected, DialInfo, Hooks};
 use mesh_tunnel::proto::grant::{Grant, Permission};
 use mesh_tunnel::proto::refusal::Reason;
-use mesh_tunnel::proxy::DialerError;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 
@@ -117,7 +115,7 @@ pub(super) async fn main() -> Result {
     drop(stream);
     echo.await??;
     match second.dialer("a2")?.dial(&service).await {
-        Err(AgentDialerError::Refused(refused)) => {
+        Err(refused) => {
             assert_eq!(refused.reason, Reason::NotAllowed);
             // The message contains the missing grant.
             assert!(
@@ -132,7 +130,7 @@ pub(super) async fn main() -> Result {
     // A refused dial has a reason of a closed set.
     let mallory = dialer.on_behalf_of("user:mallory".parse()?);
     match mallory.dial(&service).await {
-        Err(DialerError::Dial(error)) => {
+        Err(error) => {
             assert_eq!(error.reason, Reason::NotAllowed);
             assert!(error.message.starts_with("mallory may not reach"));
         }

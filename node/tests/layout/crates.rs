@@ -136,3 +136,23 @@ fn the_tunnel_knows_no_other_product() {
         }
     }
 }
+
+#[test]
+fn a_plain_agent_compiles_few_crates() {
+    let output = std::process::Command::new(env!("CARGO"))
+        .args(["tree", "--frozen", "--package", "mesh-tunnel"])
+        .args(["--no-default-features", "--features", "agent"])
+        .args(["--edges", "normal,build", "--prefix", "none"])
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{output:?}");
+    let tree = String::from_utf8(output.stdout).unwrap();
+    let crates: BTreeSet<_> = tree
+        .lines()
+        .filter_map(|line| line.split(" (").next())
+        .collect();
+    for part in ["sftp", "netlink", "redb", "acme", "utoipa", "mesh-proxy"] {
+        assert!(!crates.iter().any(|name| name.contains(part)), "{part}");
+    }
+    assert!(crates.len() <= 220, "{crates:?}");
+}

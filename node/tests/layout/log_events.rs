@@ -11,7 +11,7 @@ use super::{LOG_TARGETS, crates, sources};
 const LIST: &str = "tests/layout/log_events.txt";
 
 /// The targets below `node::`. The manual names some of them, and filters in users' configs can name all.
-const AREAS: [&str; 24] = [
+const AREAS: [&str; 25] = [
     "admin",
     "agent",
     "agent::kubernetes",
@@ -22,6 +22,7 @@ const AREAS: [&str; 24] = [
     "cli::reload",
     "config",
     "connect",
+    "hooks",
     "http",
     "io",
     "problems",

@@ -42,6 +42,14 @@ pub fn tcp_ingress(agent: &str, target: &str) -> Result<IngressConfig> {
     Ok(IngressConfig::new(any_port(), kind))
 }
 
+/// Moves an ingress to `port` of all addresses, for every client of a simulated network.
+#[must_use]
+pub fn exposed(mut ingress: IngressConfig, port: u16) -> IngressConfig {
+    ingress.listen = (Ipv4Addr::UNSPECIFIED, port).into();
+    ingress.open = true;
+    ingress
+}
+
 /// Returns the config of a proxy for tests: loopback, free ports, a short drain, and a grant for everyone.
 ///
 /// # Errors

@@ -21,6 +21,11 @@ const BOOT: &str = include_str!("machine/boot.sh");
 const CLEAN: &str =
     "mount -t cgroup2 cgroup2 \"$1\" && cd \"$1\" && find \"$2\" -depth -type d -exec rmdir {} +";
 
+/// Prints the end of the journal of all units. Lines of the access log that follow each other are reduced to the first
+/// one, because a test with traffic has thousands.
+const JOURNAL: &str = "journalctl --sync; journalctl --boot --output=short-monotonic \
+    | awk '{ is_access = / INFO access: / } !(is_access && was_access); { was_access = is_access }' | tail -n 200";
+
 /// A running system. All of its processes are killed when this is dropped.
 pub struct Machine {
     // `drop` ends this process before the directory is deleted.
@@ -123,8 +128,7 @@ impl Machine {
     /// # Errors
     /// If it fails.
     pub fn must(&self, line: &str) -> Result<String> {
-        let finished = self.run(line)?.must().with_context(|| line.to_owned())?;
-        Ok(finished.text())
+        self.output_of(line, self.run(line)?)
     }
 
     /// Repeats a shell command until it succeeds, and returns the output of the last run.
@@ -136,10 +140,20 @@ impl Machine {
         loop {
             let finished = self.run(line)?;
             if finished.status.success() || started.elapsed() > PATIENCE {
-                return Ok(finished.must().with_context(|| line.to_owned())?.text());
+                return self.output_of(line, finished);
             }
             std::thread::sleep(Duration::from_millis(100));
         }
+    }
+
+    /// Returns the output of the command `line`. An error includes the journal, which is lost with the machine.
+    fn output_of(&self, line: &str, finished: Finished) -> Result<String> {
+        let finished = finished.must().with_context(|| {
+            let journal = self.run(JOURNAL).map(|journal| journal.text());
+            let journal = journal.unwrap_or_else(|error| error.to_string());
+            format!("{line}\n\nThe journal of the machine:\n{journal}")
+        })?;
+        Ok(finished.text())
     }
 }
 

@@ -39,8 +39,16 @@ impl Sshd {
     /// As [`Sshd::start`].
     pub fn start_in(namespace: &Namespace) -> Result<Self> {
         let addr = SocketAddr::from((Ipv4Addr::LOCALHOST, 2200));
+        Self::start_moved(addr, |sshd| namespace.moved(sshd))
+    }
+
+    /// Starts sshd at an address of another host. `moved` returns a command that runs its argument there.
+    ///
+    /// # Errors
+    /// As [`Sshd::start`].
+    pub fn start_moved(addr: SocketAddr, moved: impl FnOnce(&Command) -> Command) -> Result<Self> {
         Self::start_at(None, addr, |sshd, _| {
-            Daemon::start_when(namespace.moved(&sshd), "Server listening on")
+            Daemon::start_when(moved(&sshd), "Server listening on")
         })
     }
 

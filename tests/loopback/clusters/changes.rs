@@ -171,7 +171,7 @@ async fn trust_removed_where_the_tunnel_is() -> Result {
 
 #[tokio::test]
 async fn a_tunnel_leaves_a_proxy_that_is_denied() -> Result {
-    let mut pair = Tunnelled::start().await?;
+    let pair = Tunnelled::start().await?;
     let mut config = proxy_config(&pair.b.pki, "b1")?;
     config.trust = vec![trust(&pair.a.pki, &[])?];
     let mut settings = Settings::from(config);
@@ -186,7 +186,7 @@ async fn a_tunnel_leaves_a_proxy_that_is_denied() -> Result {
 #[tokio::test]
 async fn a_closing_tunnel_leaves_a_proxy_that_is_denied() -> Result {
     for by_serial in [false, true] {
-        let mut pair = Tunnelled::start().await?;
+        let pair = Tunnelled::start().await?;
         let mut config = proxy_config(&pair.b.pki, "b1")?;
         config.trust = vec![trust(&pair.a.pki, &[pair.echo.rule()])?];
         config.common.drain_deadline = Duration::from_secs(3600);

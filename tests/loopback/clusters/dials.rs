@@ -74,7 +74,7 @@ async fn across_with_a_hop_on_each_side() -> Result {
             .all(|line| line.starts_with("cluster:a.example.com ")),
         "{asked:?}"
     );
-    for agent in [B, "db.b.example.com"] {
+    for agent in [B, "db"] {
         let line = format!("cluster:a.example.com {agent}");
         ensure!(asked.contains(&line), "{line} in {asked:?}");
     }

@@ -12,7 +12,6 @@ use mesh_proto::refusal::Reason;
 use mesh_proto::tunnel::Tunnel;
 use node::config::ProxyConfig;
 use node::hooks::{DialInfo, Hooks};
-use node::proxy::DialerError;
 use node::proxy::tunnels::TunnelState;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
@@ -147,8 +146,7 @@ pub(crate) async fn dial(
 ) -> Result<std::result::Result<(), (Reason, String)>> {
     match proxy.as_proxy()?.dialer(agent)?.dial(target).await {
         Ok(stream) => echoes(stream).await.map(Ok),
-        Err(DialerError::Dial(error)) => Ok(Err((error.reason, error.message))),
-        Err(DialerError::Target(error)) => Err(error.into()),
+        Err(error) => Ok(Err((error.reason, error.message))),
     }
 }
 

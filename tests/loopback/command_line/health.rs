@@ -109,6 +109,7 @@ async fn readiness_follows_the_node() -> Result {
         let answer = client::get(fleet.proxies[0].http, &path).await?;
         ensure!(answer.status == 200, "{}", answer.text());
         ensure!(status(fleet.proxies[0].metrics, "/readyz").await? == 503);
+        ensure!(status(fleet.proxies[0].metrics, "/readyz?exclude=draining").await? == 200);
         ensure!(status(fleet.proxies[0].metrics, "/healthz").await? == 200);
     }
     let draining = binary::metrics(fleet.proxies[0].metrics)
@@ -157,6 +158,7 @@ async fn a_superseded_proxy_is_not_ready() -> Result {
         "{}",
         answer.text()
     );
+    ensure!(status(fleet.proxies[0].metrics, "/readyz?exclude=draining").await? == 503);
     until_status(metrics, "/readyz", 200).await?;
     Ok(())
 }

@@ -8,7 +8,6 @@ use mesh_harness::services::pattern;
 use mesh_harness::{Result, probe, quic};
 use mesh_proto::refusal::Reason;
 use mesh_proto::wire::Answer;
-use node::agent::DialerError;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::task::JoinSet;
 
@@ -53,7 +52,8 @@ async fn a_grant_lets_an_agent_dial() -> Result {
         for target in ["service:echo", echo.as_str()] {
             let stream = mesh.dial(0, agent, target).await?;
             let stream = stream.with_context(|| format!("{agent} {target}"))?;
-            echoed(stream.recv, stream.send, &pattern(3, 300_000)).await?;
+            let (recv, send) = tokio::io::split(stream);
+            echoed(recv, send, &pattern(3, 300_000)).await?;
         }
     }
     ensure!(mesh.asked(1)? == 4.0);
@@ -91,7 +91,8 @@ async fn an_agent_dials_itself() -> Result {
         let dialer = mesh.agent(0)?.dialer("a1")?;
         dials.spawn(async move {
             let stream = dialer.dial("service:echo").await?;
-            echoed(stream.recv, stream.send, &pattern(number, 2 << 20)).await
+            let (recv, send) = tokio::io::split(stream);
+            echoed(recv, send, &pattern(number, 2 << 20)).await
         });
     }
     for dialled in dials.join_all().await {
@@ -126,7 +127,8 @@ async fn dial_from_both_ends() -> Result {
             dials.spawn(async move {
                 let stream = dialer.dial("service:echo").await?;
                 let bytes = pattern(round * 4 + number, BYTES);
-                echoed(stream.recv, stream.send, &bytes).await
+                let (recv, send) = tokio::io::split(stream);
+                echoed(recv, send, &bytes).await
             });
         }
         for (number, to) in (2..).zip(["a1", "a2"]) {
@@ -165,7 +167,7 @@ async fn a_leaving_agent_waits_for_its_own_dials() -> Result {
     // The proxy acknowledges the shutdown, so that only the open stream keeps the connection.
     probe::eventually("the agent leaves", || async {
         match dialer.dial("service:echo").await {
-            Err(DialerError::Leaving) => Ok(()),
+            Err(error) if error.message == "this agent is about to leave" => Ok(()),
             other => anyhow::bail!("{other:?}"),
         }
     })
@@ -208,7 +210,7 @@ async fn own_dials_are_cut_at_the_drain_deadline() -> Result {
     drop(stream);
     ensure!(matches!(
         dialer.dial("service:echo").await,
-        Err(DialerError::Leaving)
+        Err(error) if error.message == "this agent is about to leave"
     ));
     mesh.stop().await
 }
@@ -217,18 +219,18 @@ async fn own_dials_are_cut_at_the_drain_deadline() -> Result {
 #[tokio::test]
 async fn dials_without_a_proxy_return_typed_errors() -> Result {
     let mesh = EchoAgents::start(Vec::new(), &[]).await?;
-    let closed = mesh_harness::fleet::any_port();
+    let closed = mesh_harness::ports::free_port()?;
     let config = mesh_harness::fleet::agent_config(&mesh.pki, "a1", &[closed], &[])?;
     let agent = Node::agent(config).await?;
     let dialer = agent.0.agent().context("an agent")?.dialer("a2")?;
     let outcome = dialer.dial("service:echo").await;
     ensure!(
-        matches!(outcome, Err(DialerError::NotConnected)),
+        matches!(outcome, Err(ref error) if error.reason == Reason::NoAgent && error.message.contains("not connected")),
         "{outcome:?}"
     );
     let outcome = dialer.dial("nonsense").await;
     ensure!(
-        matches!(outcome, Err(DialerError::Target(_))),
+        matches!(outcome, Err(ref error) if error.reason == Reason::BadTarget && error.trace.is_none()),
         "{outcome:?}"
     );
     ensure!(

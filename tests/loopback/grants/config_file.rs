@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, ensure};
 use certs::Credentials;
 use mesh_harness::fleet::Node;
 use mesh_harness::processes::Fleet;
 use mesh_harness::services::{Service, pattern};
 use mesh_harness::{Result, binary, http, probe};
 use mesh_proto::refusal::Reason;
-use node::agent::{Dialer, DialerError};
+use node::Dialer;
 use node::config::AgentConfig;
 
 use crate::grants::support::echoed;
@@ -18,11 +18,11 @@ use crate::grants::support::echoed;
 async fn dial(dialer: &Dialer, target: &str, bytes: &[u8]) -> Result<Option<(Reason, String)>> {
     match dialer.dial(target).await {
         Ok(stream) => {
-            echoed(stream.recv, stream.send, bytes).await?;
+            let (recv, send) = tokio::io::split(stream);
+            echoed(recv, send, bytes).await?;
             Ok(None)
         }
-        Err(DialerError::Refused(refused)) => Ok(Some((refused.reason, refused.message))),
-        Err(other) => bail!("{other}"),
+        Err(refused) => Ok(Some((refused.reason, refused.message))),
     }
 }
 

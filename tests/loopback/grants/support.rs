@@ -11,9 +11,8 @@ use mesh_proto::grant::{Grant, Permission};
 use mesh_proto::refusal::Reason;
 use mesh_proto::target::Target;
 use mesh_proto::wire::{ALPN_USER, Dial, Open};
-use node::agent::{DialRefused, DialerError};
 use node::config::ProxyConfig;
-use node::quic::TunnelStream;
+use node::{DialError, Stream};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
 pub(crate) const CLUSTER: &str = "test.example.com";
@@ -90,12 +89,8 @@ impl EchoAgents {
         from: usize,
         to: &str,
         target: &str,
-    ) -> Result<std::result::Result<TunnelStream, DialRefused>> {
-        match self.agent(from)?.dialer(to)?.dial(target).await {
-            Ok(stream) => Ok(Ok(stream)),
-            Err(DialerError::Refused(refused)) => Ok(Err(refused)),
-            Err(other) => bail!("{other}"),
-        }
+    ) -> Result<std::result::Result<Stream, DialError>> {
+        Ok(self.agent(from)?.dialer(to)?.dial(target).await)
     }
 
     /// Connects a user to the proxy.
@@ -128,9 +123,7 @@ impl EchoAgents {
 }
 
 /// Returns the reason and the text of a refused dial.
-pub(crate) fn refused(
-    dialled: std::result::Result<TunnelStream, DialRefused>,
-) -> Result<(Reason, String)> {
+pub(crate) fn refused(dialled: std::result::Result<Stream, DialError>) -> Result<(Reason, String)> {
     match dialled {
         Ok(_) => bail!("the dial went through"),
         Err(refused) => Ok((refused.reason, refused.message)),

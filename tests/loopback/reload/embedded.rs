@@ -49,7 +49,7 @@ async fn settings_have_the_denials_of_the_file_and_of_the_program() -> Result {
     let quic = free_port()?;
     let mut settings = load(dir.path(), quic, &first)?.into_settings();
     settings.deny("user:bob")?;
-    let mut bound = app::start(settings, app::Parts::current()).await?;
+    let bound = app::start(settings, app::Parts::current()).await?;
     ensure!(!is_accepted(quic, &first).await? && is_accepted(quic, &second).await?);
     ensure!(!is_accepted(quic, &bob).await?);
     let reloaded = bound.apply(load(dir.path(), quic, &second)?.into_settings())?;

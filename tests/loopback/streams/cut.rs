@@ -19,7 +19,7 @@ use mesh_harness::http::Client;
 use mesh_harness::network::{Fault, TestNetwork};
 use mesh_harness::probe;
 use mesh_harness::services::Service;
-use node::proxy::Stream;
+use node::Stream;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::sync::watch;

@@ -14,7 +14,7 @@ use mesh_harness::{http, probe, quic};
 use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
 use mesh_proto::wire::{ALPN_USER, Answer, Dial, Open};
-use node::proxy::{DialerError, Phase};
+use node::proxy::Phase;
 use node::user::{UserClient, UserConfig, UserParts};
 use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpStream;
@@ -63,7 +63,7 @@ async fn drain_lets_a_download_end() -> Result {
         "the proxy does not drain"
     );
     match dialer.dial(&source.rule()).await {
-        Err(DialerError::Dial(error)) => {
+        Err(error) => {
             ensure!(error.reason == Reason::Draining, "{error}");
         }
         other => bail!("{other:?}"),

@@ -12,7 +12,7 @@ use mesh_harness::{http, probe, quic};
 use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
 use mesh_proto::wire::{ALPN_USER, Answer, Dial, Open};
-use node::proxy::{Dialer, DialerError};
+use node::Dialer;
 use tokio::net::TcpStream;
 
 use crate::streams::support::{Handled, endless, expect_broken, ping_pong};
@@ -21,8 +21,7 @@ use crate::streams::support::{Handled, endless, expect_broken, ping_pong};
 async fn refusal(dialer: &Dialer, target: &str) -> Result<(Reason, String)> {
     match dialer.dial(target).await {
         Ok(_) => bail!("the dial to {target} succeeded"),
-        Err(DialerError::Dial(error)) => Ok((error.reason, error.message)),
-        Err(DialerError::Target(error)) => bail!("{target} is not a valid target: {error}"),
+        Err(error) => Ok((error.reason, error.message)),
     }
 }
 
@@ -175,7 +174,7 @@ async fn refused_dial_reaches_caller() -> Result {
     ] {
         let error = proxy.dialer("a1")?.dial(target).await;
         ensure!(
-            matches!(error, Err(DialerError::Target(_))),
+            matches!(error, Err(ref error) if error.reason == Reason::BadTarget && error.trace.is_none()),
             "{target}: {error:?}"
         );
     }

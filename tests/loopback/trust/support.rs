@@ -13,7 +13,6 @@ use mesh_harness::{Result, probe};
 use mesh_proto::refusal::Reason;
 use mesh_proto::target::Target;
 use mesh_proto::wire::{ALPN_AGENT, Dial, Open};
-use node::proxy::DialerError;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 pub(crate) const CLUSTER: &str = "test.example.com";
@@ -49,8 +48,7 @@ pub(crate) async fn dial(
             ensure!(back == b"there", "{target}: not the echo service: {back:?}");
             Ok(Ok(()))
         }
-        Err(DialerError::Dial(error)) => Ok(Err(error.reason)),
-        Err(DialerError::Target(error)) => bail!("{target}: {error}"),
+        Err(error) => Ok(Err(error.reason)),
     }
 }
 

@@ -12,7 +12,6 @@ use mesh_harness::services::Service;
 use mesh_proto::refusal::Reason;
 use node::app::Parts;
 use node::config::{NodeConfig, ServiceConfig};
-use node::proxy::DialerError;
 
 use crate::trust::support::{CLUSTER, dial};
 
@@ -61,8 +60,8 @@ async fn arbitrary_address_refused() -> Result {
     };
     config.services = vec![
         service("good", allowed.addr)?,
-        service("bad", forbidden.addr)?,
-        at("bad-unix", "unix:/run/other.sock")?,
+        // Settings are rejected if they have a service at a forbidden address, unless a name hides it.
+        at("bad", &format!("hidden.example.com:{other}"))?,
     ];
     let parts = Parts {
         network: Arc::new(network.clone()),
@@ -83,8 +82,6 @@ async fn arbitrary_address_refused() -> Result {
         "unix:/run/other.sock".into(),
         format!("unix:{socket}x"),
         format!("unix:/{socket}"),
-        "service:bad".into(),
-        "service:bad-unix".into(),
     ];
     for target in not_allowed {
         let result = dial(&proxy, "a1", &target).await;
@@ -109,7 +106,7 @@ async fn arbitrary_address_refused() -> Result {
         let dialer = proxy.as_proxy()?.dialer("a1")?;
         let result = dialer.dial(&format!("{odd}:{port}")).await.map(drop);
         ensure!(
-            matches!(result, Err(DialerError::Target(_))),
+            matches!(result, Err(ref error) if error.reason == Reason::BadTarget && error.trace.is_none()),
             "{odd}: {result:?}"
         );
     }
@@ -263,6 +260,8 @@ async fn arbitrary_address_refused() -> Result {
         "resolved {:?}",
         network.resolved()
     );
+    network.name("hidden.example.com", &[&["127.0.0.1"]]);
+    ensure!(dial(&proxy, "a1", "service:bad").await? == Err(Reason::NotAllowed));
     ensure!(forbidden.accepted() == 0, "a forbidden target was reached");
 
     agent.stop().await;

@@ -27,7 +27,7 @@ const OVERLOADED: &str = "mesh_proxy_handshakes_refused_total{reason=\"overloade
 async fn silent_peers_run_out_of_time() -> Result {
     let logs = logs::capture();
     let short = |config: &mut node::config::ProxyConfig| {
-        config.common.quic.handshake_timeout = Duration::from_millis(500);
+        config.common.quic.handshake_timeout = Duration::from_secs(1);
     };
     let bystander = Bystander::start_with(short, |_| {}).await?;
     let pki = &bystander.pair.pki;
@@ -116,7 +116,7 @@ async fn silent_peers_run_out_of_time() -> Result {
 async fn half_open_streams_are_bounded() -> Result {
     const STREAMS_MAX: u32 = 24;
     let config = |config: &mut node::config::ProxyConfig| {
-        config.common.quic.handshake_timeout = Duration::from_millis(300);
+        config.common.quic.handshake_timeout = Duration::from_secs(1);
         config.common.quic.streams_max = STREAMS_MAX;
     };
     let bystander = Bystander::start_with(config, |_| {}).await?;

@@ -19,6 +19,7 @@ const LONG: Duration = Duration::from_secs(4 * 3600);
 
 /// A balancer, and the agents that dial it.
 struct Balanced {
+    proxies: Vec<NodeId>,
     agents: Vec<NodeId>,
     balancer: BalancerId,
 }
@@ -54,7 +55,11 @@ async fn behind_balancer(
             Ok(())
         })
         .await?;
-    Ok(Balanced { agents, balancer })
+    Ok(Balanced {
+        proxies,
+        agents,
+        balancer,
+    })
 }
 
 /// Returns the number of dials of each agent until it is connected to all proxies, whose advertised addresses are
@@ -85,8 +90,11 @@ async fn through_balancer_alone(
     agents: usize,
     policy: Balancing,
 ) -> Result<(Vec<usize>, Duration)> {
-    let Balanced { agents, balancer } =
-        behind_balancer(world, count, agents, policy, false).await?;
+    let Balanced {
+        proxies,
+        agents,
+        balancer,
+    } = behind_balancer(world, count, agents, policy, false).await?;
     let started = world.elapsed();
     world
         .within(LONG, "every agent holds every proxy", |w| {
@@ -109,6 +117,11 @@ async fn through_balancer_alone(
         let own: BTreeSet<_> = clients.filter(|client| client.ip() == ip).collect();
         assert_eq!(own.len(), ok + duplicate, "{own:?}");
         dials.push(ok + duplicate);
+    }
+    // A duplicate is no lost agent.
+    for proxy in proxies {
+        let series = "mesh_proxy_agent_disconnects_total{reason=\"closed_by_agent\"}";
+        assert_eq!(world.metrics(proxy)?.get(series)?, 0.0);
     }
     Ok((dials, took))
 }

@@ -7,7 +7,7 @@ use anyhow::{Context as _, ensure};
 use mesh_harness::Result;
 use mesh_harness::services::pattern;
 use mesh_harness::sim::{Link, NodeId, Service, World, echoes, run};
-use node::proxy::Dialer;
+use node::Dialer;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};

@@ -10,7 +10,7 @@ use mesh_harness::services::pattern;
 use mesh_harness::sim::{Fleet, Link, Service, World, echoes, run};
 use mesh_proto::grant::{Grant, Permission};
 use mesh_proto::refusal::Reason;
-use node::agent::{Dialer, DialerError};
+use node::Dialer;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 const MS: Duration = Duration::from_millis(1);
@@ -74,13 +74,6 @@ fn received_dials(world: &World, fleet: &Fleet) -> Result<Vec<usize>> {
         .iter()
         .map(|proxy| Ok(world.metrics(*proxy)?.sum("mesh_dials_total") as usize))
         .collect()
-}
-
-fn reason(error: &DialerError) -> Option<Reason> {
-    match error {
-        DialerError::Refused(refused) => Some(refused.reason),
-        DialerError::Target(_) | DialerError::NotConnected | DialerError::Leaving => None,
-    }
 }
 
 /// The dialer uses the nearest proxy, and all bytes arrive unchanged on a bad network.
@@ -197,7 +190,7 @@ fn a_full_proxy_is_skipped() -> Result {
             })
             .await?;
         let error = dialer.dial("service:echo").await.err().context("refused")?;
-        ensure!(reason(&error) == Some(Reason::Overloaded), "{error}");
+        ensure!(error.reason == Reason::Overloaded, "{error}");
         // quinn returns stream credit in batches.
         held.truncate(STREAMS / 2);
         world.run_for(Duration::from_secs(1)).await;
@@ -207,6 +200,24 @@ fn a_full_proxy_is_skipped() -> Result {
             &pattern(3, 50_000),
         )
         .await
+    })
+}
+
+/// The agent's only proxy drains, and the agent cannot connect to the other one yet.
+#[test]
+fn an_agent_dials_through_a_draining_proxy_until_it_has_moved() -> Result {
+    run("dials_through_a_draining_proxy", async |world| {
+        let fleet = start(world, 2).await?;
+        let dialer = dialer_of(world, &fleet)?;
+        world.cut(fleet.agents[0], fleet.proxies[1]);
+        world.run_for(2 * IDLE_TIMEOUT).await;
+
+        let drain = tokio::spawn(world.leave(fleet.proxies[0])?);
+        // The notice has ended, and the other agent has left this proxy.
+        world.run_for(Duration::from_secs(15)).await;
+        echoes(dialer.dial("service:echo").await?, &pattern(1, 50_000)).await?;
+        ensure!(drain.await? == 0, "the drain cut a stream");
+        Ok(())
     })
 }
 

@@ -11,9 +11,10 @@ use http::Request;
 use http_body_util::{BodyExt as _, Full};
 use hyper_util::rt::TokioIo;
 use mesh_harness::Result;
+use mesh_harness::fleet::{exposed, http_ingress};
 use mesh_harness::sim::{Fleet, HostId, Link, NodeId, Running, Service, World, echoes, run};
-use node::config::{AgentConfig, DuplicateNames, IngressConfig, IngressKind};
-use node::proxy::Stream;
+use node::Stream;
+use node::config::{AgentConfig, DuplicateNames};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::task::JoinHandle;
 
@@ -45,8 +46,7 @@ impl AgentProcesses {
         let Fleet { proxies, .. } = Fleet::builder(proxies, 0)
             .each_proxy(&|plan| {
                 plan.config.duplicate_names = duplicate_names;
-                let http = IngressKind::Http { upstream_ca: None };
-                plan.config.ingresses = vec![IngressConfig::new("0.0.0.0:8123".parse()?, http)];
+                plan.config.ingresses = vec![exposed(http_ingress(), 8123)];
                 Ok(())
             })
             .start(world)

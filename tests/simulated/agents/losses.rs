@@ -9,7 +9,7 @@ use mesh_harness::{Result, depth};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
-use super::support::{MS, SECOND, connects, to_count};
+use super::support::{MS, SECOND, connects, to_count, wait_until_proxies_know_each_other};
 
 /// A fleet of this size once had four agents that did not reconnect.
 const AGENTS: usize = 94;
@@ -210,4 +210,22 @@ async fn restarted(world: &mut World, count: usize) -> Result {
         assert_eq!(connects(world, agent, "ok")?, 2);
     }
     Ok(())
+}
+
+#[test]
+fn dead_proxies_in_the_config_hardly_delay_a_start() -> Result {
+    run("dead_proxies_in_the_config", async |world| {
+        let proxies = world.start_proxies(3).await?;
+        wait_until_proxies_know_each_other(world).await;
+        world.kill(proxies[0]);
+        world.kill(proxies[1]);
+
+        // The name of an agent determines its first address.
+        let agents = world.start_agents(12).await?;
+        let have_connected = |world: &World| agents.iter().all(|it| world.connections(*it) > 0);
+        world
+            .within(3 * SECOND, "connections", have_connected)
+            .await?;
+        Ok(())
+    })
 }

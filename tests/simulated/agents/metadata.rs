@@ -6,7 +6,6 @@ use mesh_harness::Result;
 use mesh_harness::sim::{Answer, NodeId, Service, World, run};
 use mesh_proto::refusal::Reason;
 use node::config::ServiceConfig;
-use node::proxy::DialerError;
 
 const NAME: &str = "db.svc.local";
 const METADATA: &str = "169.254.169.254";
@@ -44,8 +43,7 @@ impl Pair {
         let dialer = world.proxy(self.proxy)?.dialer(world.name(self.agent))?;
         match dialer.dial(target).await {
             Ok(_) => Ok(None),
-            Err(DialerError::Dial(refused)) => Ok(Some(refused.reason)),
-            Err(DialerError::Target(error)) => Err(error.into()),
+            Err(refused) => Ok(Some(refused.reason)),
         }
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use mesh_harness::Result;
-use mesh_harness::fleet::tcp_ingress;
+use mesh_harness::fleet::{exposed, tcp_ingress};
 use mesh_harness::sim::{AgentPlan, Balancing, Link, NodeId, Service, World, echoes, run};
 use mesh_proto::Generation;
 use node::config::NodeConfig;
@@ -24,9 +24,8 @@ async fn start_proxies(world: &mut World, count: usize) -> Result<Vec<NodeId>> {
     world.net().set_default_link(Link::latency(10 * MS));
     let proxies = world
         .start_proxies_with(count, &mut |_, plan| {
-            let mut ingress = tcp_ingress("a-1", ECHO)?;
-            ingress.listen = SocketAddr::from(([0, 0, 0, 0], INGRESS_PORT));
-            plan.config.ingresses = vec![ingress];
+            let ingress = tcp_ingress("a-1", ECHO)?;
+            plan.config.ingresses = vec![exposed(ingress, INGRESS_PORT)];
             Ok(())
         })
         .await?;

@@ -4,11 +4,12 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, ensure};
 use mesh_harness::Result;
+use mesh_harness::fleet::{exposed, tcp_ingress};
 use mesh_harness::sim::{Link, NodeId, Service, World, echoes, run};
 use mesh_proto::Generation;
 use mesh_proto::pool::ReleaseReason;
 use mesh_proto::wire::{AgentFrame, FRAME_HEADER_BYTES, Frame as _, FrameHeader};
-use node::config::{IngressConfig, IngressKind, NodeConfig};
+use node::config::NodeConfig;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
@@ -29,11 +30,8 @@ async fn start_generation(world: &mut World, generation: u64, count: usize) -> R
     world
         .start_proxies_with(count, &mut |_, plan| {
             plan.config.generation = Generation(generation);
-            let tcp = IngressKind::Tcp {
-                agent: "a-1".parse()?,
-                target: "127.0.0.1:7".parse()?,
-            };
-            plan.config.ingresses = vec![IngressConfig::new("0.0.0.0:5000".parse()?, tcp)];
+            let tcp = tcp_ingress("a-1", "127.0.0.1:7")?;
+            plan.config.ingresses = vec![exposed(tcp, 5000)];
             Ok(())
         })
         .await

@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::ensure;
 use mesh_harness::Result;
 use mesh_harness::sim::{NodeId, Running, World, echoes};
-use node::proxy::{Dialer, DialerError};
+use node::Dialer;
 use rand::RngExt as _;
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
@@ -149,10 +149,7 @@ async fn dial(
                 Err(_) => (Ended::Broke, format!("no echo within {ECHO_DEADLINE:?}")),
             }
         }
-        Ok(Err(DialerError::Dial(refused))) => {
-            (Ended::Refused(refused.reason.as_str()), refused.message)
-        }
-        Ok(Err(error @ DialerError::Target(_))) => return Err(error.into()),
+        Ok(Err(refused)) => (Ended::Refused(refused.reason.as_str()), refused.message),
         Err(_) => (Ended::Broke, "it did not end".into()),
     };
     Ok(Dial {

@@ -6,13 +6,13 @@ use std::pin::pin;
 use std::task::{Context, Waker};
 use std::time::Duration;
 
-use anyhow::ensure;
+use anyhow::{Context as _, ensure};
 use mesh_harness::Result;
 use mesh_harness::fleet::proxy_config;
 use mesh_harness::pki::Pki;
 use mesh_harness::sim::{Answer, Link, World, run};
-use node::Proxy;
-use node::proxy::{Phase, ProxyParts};
+use node::app::{self, Parts};
+use node::proxy::Phase;
 
 use crate::mesh::support::{SECOND, connected_agent_at, is_meshed, reaches};
 
@@ -23,10 +23,11 @@ async fn cancelled_drain_does_not_make_a_joining_proxy_ready() -> Result {
     let mut config = proxy_config(&pki, "proxy-1")?;
     // No host has this address (RFC 5737).
     config.peers = vec!["192.0.2.1:7443".to_owned()];
-    config.join_deadline = Duration::from_secs(3600);
-    config.drain_notice = Duration::from_secs(3600);
+    config.join_deadline = Duration::from_secs(600);
+    config.drain_notice = Duration::from_secs(3599);
     config.common.drain_deadline = Duration::from_secs(3600);
-    let mut proxy = Proxy::from_settings(config.into(), ProxyParts::new()).await?;
+    let node = app::start(config.into(), Parts::current()).await?;
+    let proxy = node.proxy().context("not a proxy")?;
     let phase = proxy.readiness();
     ensure!(*phase.borrow() == Phase::Joining);
     let begun = pin!(proxy.notice()).poll(&mut Context::from_waker(Waker::noop()));

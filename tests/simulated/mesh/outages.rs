@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use mesh_harness::Result;
-use mesh_harness::fleet::tcp_ingress;
+use mesh_harness::fleet::{exposed, tcp_ingress};
 use mesh_harness::sim::{Fleet, NodeId, Service, World, echoes, run};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
@@ -23,9 +23,8 @@ async fn start(world: &mut World, proxies: usize, connections: u32) -> Result<Fl
     let echo = world.serve(host, 7, Service::Echo)?;
     Fleet::builder(proxies, 1)
         .each_proxy(&|plan| {
-            let mut ingress = tcp_ingress("a-1", &echo.rule())?;
-            ingress.listen = "0.0.0.0:2222".parse()?;
-            plan.config.ingresses = vec![ingress];
+            let ingress = tcp_ingress("a-1", &echo.rule())?;
+            plan.config.ingresses = vec![exposed(ingress, 2222)];
             Ok(())
         })
         .each_agent(&|plan| {

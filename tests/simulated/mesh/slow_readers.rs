@@ -10,7 +10,7 @@ use hyper::body::Incoming;
 use hyper::client::conn::{http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use mesh_harness::Result;
-use mesh_harness::fleet::http_ingress;
+use mesh_harness::fleet::{exposed, http_ingress};
 use mesh_harness::services::pattern;
 use mesh_harness::sim::{HostId, NodeId, Running, Service, World, run};
 use node::config::NodeConfig;
@@ -45,9 +45,8 @@ impl Downloads {
     async fn start(world: &mut World, small: usize) -> Result<Self> {
         let proxies = world
             .start_proxies_with(2, &mut |index, plan| {
-                let mut ingress = http_ingress();
-                ingress.listen = "0.0.0.0:80".parse()?;
-                plan.config.ingresses = vec![ingress];
+                let ingress = http_ingress();
+                plan.config.ingresses = vec![exposed(ingress, 80)];
                 let quic = &mut plan.config.common.quic;
                 quic.stream_window_bytes = WINDOW_BYTES;
                 quic.stalled_streams_max = 2;

@@ -8,7 +8,6 @@ use mesh_harness::fleet::{Node, agent_config, proxy_config, service};
 use mesh_harness::pki::{Pki, issue_aged};
 use mesh_harness::{Result, probe, sim};
 use mesh_proto::refusal::Reason;
-use node::agent::DialerError;
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpListener;
@@ -38,9 +37,9 @@ fn message(head: &str, body: &Value) -> Vec<u8> {
 async fn post(agent: &node::Agent, body: &Value) -> Result<u16> {
     let mut stream = agent.dialer("signer")?.dial("service:renew").await?;
     let request = message("POST /renew HTTP/1.1\r\nHost: signer", body);
-    stream.send.write_all(&request).await?;
+    stream.write_all(&request).await?;
     let mut line = String::new();
-    BufReader::new(stream.recv).read_line(&mut line).await?;
+    BufReader::new(stream).read_line(&mut line).await?;
     Ok(line.split(' ').nth(1).context("no status")?.parse()?)
 }
 
@@ -82,7 +81,7 @@ fn agents_renew_only_their_own_certificate() -> Result {
             ("signer", "127.0.0.1:22"),
             ("a2", "service:renew"),
         ] {
-            let Err(DialerError::Refused(refused)) = agent.dialer(name)?.dial(target).await else {
+            let Err(refused) = agent.dialer(name)?.dial(target).await else {
                 bail!("{target} of {name} was not refused");
             };
             ensure!(refused.reason == Reason::NotAllowed && refused.message.contains("[[grant]]"));
@@ -129,13 +128,22 @@ async fn a_false_signer_changes_nothing() -> Result {
         let body: Value = serde_json::from_slice(&body)?;
         let csr = body["request"].as_str().context("no request")?.as_bytes();
         let certificate = match name {
-            "other-authority" => other.authority().sign(csr, &month)?.cert_pem,
+            "other-authority" => {
+                other
+                    .authority()
+                    .sign(before.identity(), csr, &month)?
+                    .cert_pem
+            }
             "other-key" => {
                 pki.authority()
                     .issue(&Request::new(Kind::Agent, name.parse()?, month))?
                     .cert_pem
             }
-            "correct" => pki.authority().sign(csr, &month)?.cert_pem,
+            "correct" => {
+                pki.authority()
+                    .sign(before.identity(), csr, &month)?
+                    .cert_pem
+            }
             _ => name.to_owned(),
         };
         let answer = message("HTTP/1.1 200 OK", &json!({ "certificate": certificate }));

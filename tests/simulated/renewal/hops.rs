@@ -7,7 +7,7 @@ use mesh_harness::Result;
 use mesh_harness::clusters::{A, trust, tunnel};
 use mesh_harness::pki::Pki;
 use mesh_harness::sim::{NodeId, Service, World};
-use node::proxy::Stream;
+use node::Stream;
 
 use super::support::common;
 use crate::websocket::support::{ECHO, start_agent};

@@ -9,7 +9,6 @@ use mesh_harness::Result;
 use mesh_harness::pki::Pki;
 use mesh_harness::sim::{self, Balancing, Link, NodeId, World, echoes};
 use mesh_proto::refusal::Reason;
-use node::proxy::DialerError;
 
 use super::hops::{Hop, agent_hop, load, peer_hop, tunnel_hop};
 use super::support::{common, deny, issue, left, skip_hours, start_signer};
@@ -196,10 +195,12 @@ fn a_replaced_connection_without_its_successor_is_still_denied() -> Result {
             let entry = serial_entry(world, renewed)?;
 
             // The agent releases the successor of a proxy that has a later generation beside it.
-            let later = world.start_proxies_with(1, &mut |_, plan| {
-                plan.config.generation.0 += 1;
-                Ok(())
-            }).await?[0];
+            let later = world
+                .start_proxies_with(1, &mut |_, plan| {
+                    plan.config.generation.0 += 1;
+                    Ok(())
+                })
+                .await?[0];
             world.run_for(120 * SECOND).await;
             ensure!(world.agent_connections(proxy) == 1 && world.agent_connections(later) == 1);
             // With this certificate, the agent cannot return to the first proxy.
@@ -214,7 +215,7 @@ fn a_replaced_connection_without_its_successor_is_still_denied() -> Result {
             stream.exchange().await?;
             ensure!(world.agent_connections(proxy) == 1 && world.connections(agent) == 0);
             let refusal = hop.open(world).await.err().context("a dial succeeded")?;
-            ensure!(matches!(refusal.downcast()?, DialerError::Dial(error) if error.reason == Reason::NoAgent));
+            ensure!(refusal.downcast::<node::DialError>()?.reason == Reason::NoAgent);
             deny(world, judge, &entry)?;
             world.run_for(SECOND).await;
             ensure!(stream.exchange().await.is_err(), "the stream continues");

@@ -13,8 +13,8 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto;
 use mesh_harness::Result;
+use mesh_harness::fleet::{exposed, http_ingress};
 use mesh_harness::sim::{Answer, Fleet, HostId, World, run, settings};
-use node::config::{IngressConfig, IngressKind};
 use node::net::{Listener, Network as _};
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
@@ -59,10 +59,7 @@ impl Replicas {
         let fleet = Fleet::builder(1, count)
             .proxy_settings(settings(world, Kind::Proxy, &config)?)
             .each_proxy(&|plan| {
-                let http = IngressKind::Http { upstream_ca: None };
-                plan.config
-                    .ingresses
-                    .push(IngressConfig::new("0.0.0.0:8123".parse()?, http));
+                plan.config.ingresses.push(exposed(http_ingress(), 8123));
                 Ok(())
             })
             .allow(target)

@@ -12,8 +12,9 @@ use http_body_util::{BodyExt as _, Full};
 use hyper::client::conn::http1::SendRequest;
 use hyper_util::rt::TokioIo;
 use mesh_harness::Result;
+use mesh_harness::fleet::{exposed, http_ingress};
 use mesh_harness::sim::{Answer, Fleet, Link, NodeId, Running, Service, World, run};
-use node::config::{IngressConfig, IngressKind, NodeConfig, QuicConfig};
+use node::config::{NodeConfig, QuicConfig};
 
 const MS: Duration = Duration::from_millis(1);
 const SECOND: Duration = Duration::from_secs(1);
@@ -49,8 +50,7 @@ impl HttpUsers {
         };
         let fleet = Fleet::builder(2, 1)
             .each_proxy(&|plan| {
-                let http = IngressKind::Http { upstream_ca: None };
-                plan.config.ingresses = vec![IngressConfig::new("0.0.0.0:8123".parse()?, http)];
+                plan.config.ingresses = vec![exposed(http_ingress(), 8123)];
                 Ok(())
             })
             .each_agent(&|plan| {
@@ -180,9 +180,9 @@ fn a_removed_rule_ends_the_use_of_connections() -> Result {
         "a_removed_rule_ends_the_use_of_connections",
         async |world| {
             let mut scene = HttpUsers::start(world).await?;
-            let target = scene.services[0].address.to_string();
+            let target = scene.services[1].address.to_string();
             assert_eq!(scene.ask(Method::GET, &target).await?, [200, 200]);
-            agent_config(world, scene.fleet.agents[0]).allow.0.remove(0);
+            agent_config(world, scene.fleet.agents[0]).allow.0.remove(1);
             world.reload(scene.fleet.agents[0])?;
             world.run_for(NOTIFIED).await;
             assert_eq!(scene.ask(Method::GET, &target).await?, [403, 403]);

@@ -8,9 +8,9 @@ use http::Request;
 use http_body_util::{BodyExt as _, Full};
 use hyper_util::rt::TokioIo;
 use mesh_harness::Result;
+use mesh_harness::fleet::{exposed, http_ingress, tcp_ingress};
 use mesh_harness::services::pattern;
 use mesh_harness::sim::{Action, Link, Service, Transport, World, echoes, run, run_seeded, seeds};
-use node::config::{IngressConfig, IngressKind};
 
 const MS: Duration = Duration::from_millis(1);
 
@@ -34,15 +34,8 @@ async fn transfer_each_way(world: &mut World) -> Result<u64> {
     world.net().set_default_link(link);
     let proxies = world
         .start_proxies_with(1, &mut |_, plan| {
-            let tcp = IngressKind::Tcp {
-                agent: "a-1".parse()?,
-                target: "service:echo".parse()?,
-            };
-            let http = IngressKind::Http { upstream_ca: None };
-            plan.config.ingresses = vec![
-                IngressConfig::new("0.0.0.0:5000".parse()?, tcp),
-                IngressConfig::new("0.0.0.0:8123".parse()?, http),
-            ];
+            let tcp = tcp_ingress("a-1", "service:echo")?;
+            plan.config.ingresses = vec![exposed(tcp, 5000), exposed(http_ingress(), 8123)];
             Ok(())
         })
         .await?;

@@ -7,7 +7,8 @@ use certs::{Kind, Validity};
 use mesh_harness::Result;
 use mesh_harness::sim::run;
 use mesh_proto::refusal::Reason;
-use node::user::{DialError, Event};
+use mesh_user::DialError;
+use node::user::Event;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use crate::users::{User, addresses, fleet};

@@ -68,7 +68,7 @@ fn a_proxy_that_is_about_to_leave_does_not_serve_the_first_dial() -> Result {
     run(
         "a_proxy_that_is_about_to_leave_does_not_serve_the_first_dial",
         async |world| {
-            let (proxies, _, echo, host) = fleet_of(world, 2, 30_000 * MS).await?;
+            let (proxies, _, echo, host) = fleet_of(world, 2, 29_000 * MS).await?;
             set_round_trip(world, host, proxies[0], 100);
             world.run_for(5_000 * MS).await;
             let mut leaving = JoinSet::new();

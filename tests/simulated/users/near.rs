@@ -26,7 +26,7 @@ struct Scene {
 impl Scene {
     async fn start(world: &mut World, round_trips_ms: &[u32]) -> Result<Self> {
         let (proxies, agent, echo, host) =
-            fleet_of(world, round_trips_ms.len(), 60 * SECOND).await?;
+            fleet_of(world, round_trips_ms.len(), 29 * SECOND).await?;
         let scene = Self {
             proxies,
             agent,

@@ -139,17 +139,12 @@ fn an_advertised_address_receives_no_plain_http() -> Result {
         run(name, async |world| {
             let (for_agents, for_peers) =
                 (MockServer::new(world, "a")?, MockServer::new(world, "b")?);
-            let proxies = world
-                .start_proxies_with(2, &mut |index, plan| {
-                    // Only the reader of config files rejects a URL here.
-                    if index == 1 {
-                        let quic = &mut plan.config.common.quic;
-                        quic.advertise = vec![format!("{scheme}{}", for_agents.address)];
-                        quic.peer_advertise = Some(format!("{scheme}{}", for_peers.address));
-                    }
-                    Ok(())
-                })
-                .await?;
+            let proxies = world.start_proxies(2).await?;
+            // A start rejects a URL here, but this reload checks nothing.
+            let quic = &mut world.config(proxies[1]).common_mut().quic;
+            quic.advertise = vec![format!("{scheme}{}", for_agents.address)];
+            quic.peer_advertise = Some(format!("{scheme}{}", for_peers.address));
+            world.reload(proxies[1])?;
             world.run_for(5 * SECOND).await;
             let check = async |server: &MockServer| -> Result {
                 let first_byte = match server.accept().await {

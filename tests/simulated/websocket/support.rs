@@ -6,7 +6,7 @@ use anyhow::{Context as _, ensure};
 use mesh_harness::Result;
 use mesh_harness::services::pattern;
 use mesh_harness::sim::{AgentPlan, NodeId, Service, World};
-use node::proxy::Stream;
+use node::Stream;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
 pub(super) use crate::agents::support::{MS, SECOND, connects, gauge};

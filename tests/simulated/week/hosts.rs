@@ -15,7 +15,7 @@ use mesh_harness::sim::{HostId, Service, World};
 use mesh_harness::week::files::{Files, Tree, read_tree, write, write_tree};
 use mesh_harness::week::{Change, Driver, FIRST, INGRESS, PROXIES, Password, name, site_name};
 use mesh_proxy::{Caller, ProxyReporter, Reader, View};
-use node::app::{self, Bound, Parts, Runtimes};
+use node::app::{self, Bound, Parts};
 use node::random::Random;
 use node::user::{Request, UserClient, UserConfig, UserParts};
 use serde_json::Value;
@@ -181,7 +181,7 @@ impl<'a> Hosts<'a> {
         if watched != self.hosts[proxy].loaded {
             self.hosts[proxy].loaded = watched;
             let loaded = resolve(&self.sources(proxy));
-            let auth_files = AuthFiles::read(node.auth_files(), &loaded, &[]);
+            let auth_files = AuthFiles::read(node.auth_files(), loaded.as_ref().err(), &[]);
             match loaded {
                 Ok(loaded) => drop(node.apply(loaded.settings)?),
                 Err(errors) => drop(node.reject(errors)),
@@ -305,14 +305,10 @@ impl Driver for Hosts<'_> {
         let (net, id) = (self.world.net(), self.hosts[proxy].id);
         net.revive(id);
         let parts = Parts {
-            runtimes: Runtimes::current(),
             network: net.network(id),
             random: self.random(),
             clock: self.world.wall_clock(),
-            hooks: node::hooks::Hooks::default(),
-            store: None,
-            log: None,
-            config_text: String::new(),
+            ..Parts::current()
         };
         self.hide_full_state(proxy, false)?;
         self.hosts[proxy].loaded = self.watched_files(proxy)?;

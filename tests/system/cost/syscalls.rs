@@ -10,7 +10,7 @@ use mesh_harness::ports::free_port;
 use mesh_harness::processes::{Fleet, NodeBuilder, tcp_ingress};
 use mesh_harness::{Result, programs};
 use node::Agent;
-use node::agent::AgentParts;
+use node::app::{self, Parts};
 use node::config::AgentConfig;
 use tokio::runtime::Runtime;
 
@@ -203,7 +203,8 @@ impl IdleProxy {
             for number in 0..AGENTS {
                 let credentials = fleet.pki.issue(Kind::Agent, &format!("idle-{number}"))?;
                 let config = AgentConfig::new(credentials, vec![quic.to_string()]);
-                agents.push(Agent::from_settings(config.into(), AgentParts::new())?);
+                let node = app::start(config.into(), Parts::current()).await?;
+                agents.extend(node.agent().cloned());
                 tokio::time::sleep(AGENT_SPACING).await;
             }
             for agent in &agents {

@@ -102,6 +102,35 @@ fn private_addresses_and_allowed_names_lead_to_the_agent() -> Result {
 }
 
 #[test]
+fn new_names_share_a_connection_to_a_restarted_agent() -> Result {
+    const NAMES: usize = 60;
+    let (mut office, _servers) = office()?;
+    let mut session = office.session(DEV)?;
+    office.agent.signal("KILL")?;
+    office.agent.wait()?;
+    let agent = "mesh --config /shared/a1.toml";
+    office.agent = office.remote.start(ROOT, agent, "connected to a proxy")?;
+    // The agent logs this when the session has opened a new stream of events.
+    office.reconfigure("TRACES", "SPANS")?;
+    office.agent.wait_for_log("workload-env")?;
+
+    let look_up = format!(
+        "for n in $(seq {NAMES}); do getent ahostsv4 n$n.corp.test. || true; done; {GET} pg.corp.test:7000"
+    );
+    assert_eq!(office.exec(&look_up)?, "10.77.1.2 from itself");
+    session.signal("TERM")?;
+    session.wait()?;
+    office.agent.wait_for_log("service:workloads")?;
+    // The session replaces its connection every 20 s.
+    let log = office.agent.log();
+    assert!(
+        log.matches("service:workloads").count() < NAMES / 2,
+        "{log}"
+    );
+    Ok(())
+}
+
+#[test]
 fn connect_returns_the_result_of_the_dial() -> Result {
     let (office, [mut peers, _remote_dns, _dns]) = office()?;
     let _session = office.session(DEV)?;

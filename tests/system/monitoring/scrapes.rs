@@ -7,9 +7,7 @@ use mesh_harness::fleet::{Node, agent_config, proxy_config, tcp_ingress};
 use mesh_harness::pki::Pki;
 use mesh_harness::services::{self, Service};
 use mesh_harness::{Result, probe};
-use node::Proxy;
 use node::metrics::{Registry, encode};
-use node::proxy::ProxyParts;
 
 /// The number of agents in addition to the first one.
 const MORE_AGENTS: usize = 30;
@@ -34,10 +32,9 @@ async fn scrape_cost_is_independent_of_the_number_of_agents() -> Result {
     let echo = Service::echo().await?;
     let mut config = proxy_config(&pki, "proxy-1")?;
     config.ingresses = vec![tcp_ingress("a1", &echo.rule())?];
-    // This registry lacks the metrics of the process, whose number of open files changes.
-    let parts = ProxyParts::new();
-    let registry = parts.registry.clone();
-    let proxy = Proxy::from_settings(config.into(), parts).await?;
+    let node = Node::proxy(config).await?;
+    let proxy = node.as_proxy()?;
+    let registry = node.0.registry().clone();
     let (quic, ingress) = (proxy.quic_addr(), proxy.ingress_addrs()[0]);
     let connected = async |count: usize| {
         let what = format!("{count} agents are connected");
@@ -69,6 +66,6 @@ async fn scrape_cost_is_independent_of_the_number_of_agents() -> Result {
     connected(1).await?;
     ensure!(scrape(&registry)?.0 == series);
     first.stop().await;
-    proxy.shutdown().await;
+    node.stop().await;
     Ok(())
 }

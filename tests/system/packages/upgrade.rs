@@ -154,6 +154,12 @@ fn a_waiting_stream_outlives_the_start_of_the_new_process() -> Result {
     let checkout = checkout()?;
     let machine = machine(checkout.path())?;
     machine.must("systemctl stop requests")?;
+    // The test freezes the old process, for longer on a slower host. The watchdog would kill it after 30 s.
+    machine.must(
+        "echo WatchdogSec=0 >>/etc/systemd/system/mesh@a1.service.d/override.conf \
+         && systemctl daemon-reload && systemctl restart mesh@a1",
+    )?;
+    machine.until("systemctl status mesh@a1 | grep 'Status: \"ready\"'")?;
     machine
         .must("systemd-run systemd-socket-activate --listen 127.0.0.1:7007 --accept --inetd cat")?;
     machine.until("ss -ltn | grep :7007")?;

@@ -189,7 +189,7 @@ fn compose_services_form_a_mesh() -> Result {
     // The stop grace period is longer than a drain.
     for name in ["agent", "proxy-1", "proxy-2"] {
         let stop_grace = compose.service(name)?["stop_grace_period"].as_str();
-        ensure!(stop_grace == Some("45s"), "{stop_grace:?}");
+        ensure!(stop_grace == Some("620s"), "{stop_grace:?}");
         let node = running.remove(name).context("no node")?;
         node.stop()?;
     }

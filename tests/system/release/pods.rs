@@ -134,6 +134,9 @@ fn probe(pod: &PodSpec, probe: Option<&k8s_openapi::api::core::v1::Probe>) -> Re
     Ok(format!("http://127.0.0.1:{}{path}", port.container_port))
 }
 
+/// The longest default of `proxy.drain_deadline`.
+const LARGE_FLEET_DRAIN_SECONDS: i64 = 600;
+
 /// The node's `drain_deadline` in seconds, from its effective config.
 fn drain_seconds(container: &Container, args: &[String]) -> Result<i64> {
     let show = [
@@ -201,7 +204,10 @@ fn pods_form_a_mesh() -> Result {
         let container = container(&manifests, &secrets, pod, name, lan.address(name)?)?;
         let spec = &pod.containers[0];
         let args = spec.args.clone().unwrap_or_default();
-        let drain_seconds = drain_seconds(&container, &args)?;
+        let mut drain_seconds = drain_seconds(&container, &args)?;
+        if name != "agent" {
+            drain_seconds = drain_seconds.max(LARGE_FLEET_DRAIN_SECONDS);
+        }
         let grace = pod.termination_grace_period_seconds.unwrap_or(30);
         ensure!(
             grace > drain_seconds,
@@ -209,13 +215,8 @@ fn pods_form_a_mesh() -> Result {
         );
         if name != "agent" {
             // Until its drain has ended, a proxy must stay in the Service, or its connections would break.
-            let probe = spec.readiness_probe.as_ref().context("no probe")?;
-            let seconds_until_unready =
-                probe.period_seconds.unwrap_or(10) * probe.failure_threshold.unwrap_or(3);
-            ensure!(
-                i64::from(seconds_until_unready) > drain_seconds,
-                "{name}: not ready after {seconds_until_unready} s"
-            );
+            let url = probe(pod, spec.readiness_probe.as_ref())?;
+            ensure!(url.ends_with("/readyz?exclude=draining"), "{name}: {url}");
         }
         let args = [&["/usr/bin/mesh".to_owned()][..], &args].concat();
         running.push((pod, container.start(&lan, name, &args)?));

@@ -68,11 +68,15 @@ fn start_provider(sites: &SsoWebsites, issuer: &str, address: SocketAddr) -> Res
 }
 
 /// HAProxy decrypts, so that even the requests of one connection alternate between the proxies.
+///
+/// Its buffers hold a whole response. With smaller ones, HAProxy 2.6 sometimes reads the last TLS record of a response
+/// from its socket, passes on only a part, and waits forever.
 fn start_haproxy(sites: &SsoWebsites, front: SocketAddr) -> Result<Daemon> {
     let fleet = &sites.fleet;
     fs::copy(fleet.dir().join("web.key"), fleet.dir().join("web.pem.key"))?;
     let config = format!(
-        "global\n maxconn 256\nlisten front\n mode http\n bind {front} ssl crt web.pem alpn h2,http/1.1\n \
+        "global\n maxconn 256\n tune.bufsize 8388608\n\
+         listen front\n mode http\n bind {front} ssl crt web.pem alpn h2,http/1.1\n \
          balance roundrobin\n timeout connect 30s\n retries 3\n option redispatch 1\n \
          default-server ssl verify none sni req.hdr(host),field(1,:)\n \
          server first {}\n server second {}\n",

@@ -177,8 +177,25 @@ impl Client {
         Ok(())
     }
 
-    async fn get(&mut self, site: usize, body_bytes: usize) -> anyhow::Result<()> {
-        let request = Request::get(PATH).header(header::HOST, site_name(site));
+    /// Requests the file of a case, which must have this size.
+    pub(super) async fn get(&mut self, site: usize, body_bytes: usize) -> anyhow::Result<()> {
+        let mut bytes = 0;
+        self.fetch(site, PATH, |piece| bytes += piece).await?;
+        ensure!(
+            bytes == body_bytes,
+            "a response has {bytes} bytes instead of {body_bytes}"
+        );
+        Ok(())
+    }
+
+    /// Requests a file, and reports the size of each piece of its body to `count`.
+    pub(super) async fn fetch(
+        &mut self,
+        site: usize,
+        path: &str,
+        mut count: impl FnMut(usize),
+    ) -> anyhow::Result<()> {
+        let request = Request::get(path).header(header::HOST, site_name(site));
         self.sender.ready().await?;
         let response = self
             .sender
@@ -186,14 +203,10 @@ impl Client {
             .await?;
         let status = response.status();
         ensure!(status.is_success(), "a response has the status {status}");
-        let (mut body, mut bytes) = (response.into_body(), 0);
+        let mut body = response.into_body();
         while let Some(frame) = body.frame().await {
-            bytes += frame?.data_ref().map_or(0, Bytes::len);
+            count(frame?.data_ref().map_or(0, Bytes::len));
         }
-        ensure!(
-            bytes == body_bytes,
-            "a response has {bytes} bytes instead of {body_bytes}"
-        );
         Ok(())
     }
 }

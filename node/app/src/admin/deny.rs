@@ -16,9 +16,10 @@ use mesh_proto::denials::Scope;
 use mesh_proxy::Caller;
 use utoipa_axum::routes;
 
+use super::Node;
 use super::error::{ApiResult, ErrorResponse, bad_request};
 use super::rights::Access;
-use super::state::{Api, Endpoints, Node};
+use super::state::{Api, Endpoints};
 
 pub(super) fn endpoints() -> Endpoints {
     vec![

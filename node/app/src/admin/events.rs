@@ -22,8 +22,8 @@ use tokio::sync::{OnceCell, OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use super::Node;
 use super::error::ErrorResponse;
-use super::state::Node;
 use crate::log_target;
 
 /// The time between two events for a viewer.

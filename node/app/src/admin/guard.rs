@@ -25,6 +25,7 @@ use mesh_link::revocation;
 use mesh_proxy::{Caller, LoginLog, RefusedLogin, Secret};
 
 use super::clients::LocalClient;
+use super::rebind::AdminAuth;
 
 /// The name of a caller without a token.
 const ANONYMOUS: &str = "admin listener";
@@ -36,9 +37,6 @@ pub(super) struct Guard {
     pub(super) auth: AdminAuth,
     refused_logins: Arc<LoginLog>,
 }
-
-/// The current authentication, which reloads replace.
-pub(crate) type AdminAuth = Arc<Live<IngressAuth>>;
 
 impl Guard {
     pub(super) fn new(address: SocketAddr, auth: IngressAuth) -> Self {

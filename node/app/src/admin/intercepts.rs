@@ -6,9 +6,10 @@ use axum::http::StatusCode;
 use mesh_proxy::Caller;
 use utoipa_axum::routes;
 
+use super::Node;
 use super::error::{ApiResult, not_found};
 use super::rights::Access;
-use super::state::{Api, Endpoints, Node};
+use super::state::{Api, Endpoints};
 
 pub(super) fn endpoints() -> Endpoints {
     vec![(Access::Admin, routes!(end))]

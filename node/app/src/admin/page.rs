@@ -5,10 +5,10 @@ use axum::{Router, middleware};
 use mesh_io::http::page::{CSS, DOM, HTML, ICON, JS, PageFile, file_response};
 use tokio_util::sync::CancellationToken;
 
+use super::Node;
 use super::events::{self, EventSource};
 use super::rights;
 use super::rights::Access;
-use super::state::Node;
 
 const FILES: [PageFile; 17] = [
     ("/", HTML, include_str!("page/index.html")),

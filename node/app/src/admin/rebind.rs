@@ -13,7 +13,7 @@ use mesh_io::live::Live;
 use mesh_io::net::BoxFuture;
 use tokio_util::sync::CancellationToken;
 
-use super::{AdminAuth, AdminError};
+use super::AdminError;
 use crate::log_target;
 
 /// The interval of attempts to bind an address that is not available.
@@ -29,7 +29,7 @@ pub(crate) struct ListenerControl {
 }
 
 impl ListenerControl {
-    pub(super) fn new(config: &CommonConfig) -> Self {
+    pub(crate) fn new(config: &CommonConfig) -> Self {
         Self {
             admin: Rebinding::new(AdminSettings::of(config)),
             default_socket: Rebinding::new(admin_listen(config)),
@@ -73,6 +73,9 @@ impl ListenerControl {
 fn admin_listen(config: &CommonConfig) -> Option<AdminListen> {
     config.admin.as_ref().map(|admin| admin.listen.clone())
 }
+
+/// The current authentication, which reloads replace.
+pub(super) type AdminAuth = Arc<Live<IngressAuth>>;
 
 /// The settings of the admin listener at one address.
 #[derive(Debug)]

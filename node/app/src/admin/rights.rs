@@ -10,9 +10,9 @@ use mesh_proto::grant::{Grant, Permission, PrincipalPattern};
 use mesh_proto::principal::Principal;
 use mesh_proxy::{Caller, View};
 
+use super::Node;
 use super::clients::LocalClient;
 use super::error::{ApiResult, ErrorResponse};
-use super::state::Node;
 
 /// Who may use a route. The table of routes in each file states it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use axum::extract::State;
-use mesh_api::admin_api::{Problem, Status};
 use mesh_io::live::Live;
 use mesh_log::Log;
 use prometheus::Registry;
 use utoipa_axum::router::UtoipaMethodRouter;
 
+use super::Node;
 use super::drain::DrainControl;
 use super::error::{ApiResult, not_found};
 use super::rights::Access;
@@ -40,33 +40,6 @@ impl ApiState {
             Node::Agent(_) => Err(not_found(
                 "this node is an agent: send the request to a proxy",
             )),
-        }
-    }
-}
-
-/// The node that the API reports on.
-#[derive(Debug, Clone)]
-pub(crate) enum Node {
-    /// A proxy.
-    Proxy(mesh_proxy::ProxyReporter),
-    /// An agent.
-    Agent(mesh_agent::AgentReporter),
-}
-
-impl Node {
-    /// Returns the state of the node, with its problems.
-    pub(crate) fn status(&self) -> Status {
-        match self {
-            Self::Proxy(proxy) => proxy.status(),
-            Self::Agent(agent) => agent.status(),
-        }
-    }
-
-    /// Returns the current problems, the most severe first.
-    pub(crate) fn problems(&self) -> Vec<Problem> {
-        match self {
-            Self::Proxy(proxy) => proxy.problems(),
-            Self::Agent(agent) => agent.problems(),
         }
     }
 }

@@ -27,7 +27,6 @@ use std::collections::BTreeMap;
 
 use mesh_proto::transport_selection::PacketTransport;
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 pub use self::access_list::*;
 pub use self::acme::*;
@@ -51,7 +50,8 @@ pub use self::whole_mesh::*;
 built_from! {
     StatusFields;
     /// `GET /api/v1/status`
-    #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+    #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+    #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
     #[non_exhaustive]
     pub struct Status {
         /// `proxy` or `agent`.
@@ -93,7 +93,8 @@ built_from! {
 }
 
 /// `GET /api/v1/reload`
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ReloadState {
     /// Whether the config, or a file that it names, has changed since the node last read it. A file whose disk does not
     /// respond counts as changed. If the node has rejected what it read, its status has a problem.
@@ -101,7 +102,8 @@ pub struct ReloadState {
 }
 
 /// When a certificate expires.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[non_exhaustive]
 pub struct Expiry {
     /// The time in UTC, such as `2027-03-17T17:12:01Z`.
@@ -126,7 +128,8 @@ impl Expiry {
 }
 
 /// The part of a status that only proxies have.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ProxyStatus {
     /// The proxy's group.
     pub group: String,
@@ -163,7 +166,8 @@ pub struct ProxyStatus {
 built_from! {
     AgentStatusFields;
     /// The part of a status that only agents have.
-    #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+    #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+    #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
     #[non_exhaustive]
     pub struct AgentStatus {
         /// The number of proxies that the agent should be connected to.
@@ -201,8 +205,9 @@ built_from! {
 built_from! {
     ConnectedProxyFields;
     /// A connection of an agent to a proxy.
-    #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
-    #[schema(as = HeldProxy)]
+    #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+    #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+    #[cfg_attr(feature = "openapi", schema(as = HeldProxy))]
     #[non_exhaustive]
     pub struct ConnectedProxy {
         /// The name of the proxy.
@@ -221,8 +226,9 @@ built_from! {
 built_from! {
     ConfiguredServiceFields;
     /// A service in the agent's config.
-    #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-    #[schema(as = OwnService)]
+    #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+    #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+    #[cfg_attr(feature = "openapi", schema(as = OwnService))]
     #[non_exhaustive]
     pub struct ConfiguredService {
         /// Users dial it as `service:<name>`.
@@ -241,7 +247,8 @@ built_from! {
 built_from! {
     PeerFields;
     /// Another proxy of the cluster: an entry of `GET /api/v1/peers`
-    #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+    #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+    #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
     #[non_exhaustive]
     pub struct Peer {
         /// The peer's name.
@@ -274,7 +281,8 @@ built_from! {
 built_from! {
     PeerConnectionFields;
     /// A connection to a peer.
-    #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+    #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+    #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
     #[non_exhaustive]
     pub struct PeerConnection {
         /// The address of the peer.
@@ -292,8 +300,9 @@ built_from! {
 }
 
 /// A failed operation.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
-#[schema(as = Failure)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", schema(as = Failure))]
 pub struct PeerFailure {
     /// What failed, and why.
     pub what: String,
@@ -304,7 +313,8 @@ pub struct PeerFailure {
 built_from! {
     RouteFields;
     /// The proxies that an agent is connected to: `GET /api/v1/routes/<agent>`
-    #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+    #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+    #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
     #[non_exhaustive]
     pub struct Route {
         /// The name of the agent.
@@ -318,8 +328,9 @@ built_from! {
 built_from! {
     RouteEntryFields;
     /// A proxy that an agent is connected to.
-    #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
-    #[schema(as = Holder)]
+    #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+    #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+    #[cfg_attr(feature = "openapi", schema(as = Holder))]
     #[non_exhaustive]
     pub struct RouteEntry {
         /// The proxy's name.
@@ -337,7 +348,8 @@ built_from! {
 }
 
 /// The current log filter: `GET /api/v1/log-level`
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct LogLevel {
     /// The current level or filter.
     pub level: String,
@@ -348,7 +360,8 @@ pub struct LogLevel {
 }
 
 /// The body of `PUT /api/v1/log-level`
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct LogLevelRequest {
     /// A level or a filter, as in `log.level`.
@@ -360,7 +373,8 @@ pub struct LogLevelRequest {
 built_from! {
     SessionReportFields;
     /// A connection of an agent to a proxy.
-    #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+    #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+    #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
     #[non_exhaustive]
     pub struct SessionReport {
         /// The number of the connection, which increases with each connection of an agent to the proxy.
@@ -407,7 +421,8 @@ built_from! {
 }
 
 /// The body of `POST /api/v1/drain`
-#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct DrainRequest {
     /// The maximum duration of the drain, including the notice; by default, the one in the config.
@@ -415,7 +430,8 @@ pub struct DrainRequest {
 }
 
 /// The body of an error response.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ApiError {
     /// What failed, and what to do.
     pub error: String,

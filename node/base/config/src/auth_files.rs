@@ -12,7 +12,7 @@ use certs::PEM_BYTES_MAX;
 use super::secret::{TOKENS_FILE_BYTES_MAX, remaining_tokens};
 use super::sections::authorities::remaining_authorities;
 use super::snapshot::{SharedFiles, name_in_copy};
-use super::{AuthFile, ConfigErrors, IngressAuth, NodeSpec, Resolved, RoleConfig, input};
+use super::{AuthFile, ConfigErrors, IngressAuth, NodeSpec, RoleConfig, input};
 use crate::log_target;
 
 /// The current texts of files. It omits those whose content is unknown.
@@ -27,10 +27,11 @@ impl fmt::Debug for AuthFiles {
 }
 
 impl AuthFiles {
-    /// Reads `files`. A deleted one counts as empty, unless it is in `may_return` or the `new` config no longer names it.
+    /// Reads `files`. A deleted one counts as empty, if the new config has `errors` and may still name it, unless it
+    /// is in `may_return`.
     pub fn read(
         files: BTreeSet<AuthFile>,
-        new: &Result<Resolved, ConfigErrors>,
+        errors: Option<&ConfigErrors>,
         may_return: &[PathBuf],
     ) -> Self {
         let texts = files.into_iter().filter_map(|file| {
@@ -44,7 +45,7 @@ impl AuthFiles {
             let is_deleted = || {
                 input::exists(path) == Some(false)
                     && !may_return.iter().any(|file| file == path)
-                    && new.as_ref().is_err_and(|errors| may_name(errors, path))
+                    && errors.is_some_and(|errors| may_name(errors, path))
             };
             if let Err(error) = &text && input::exists(path) == Some(true) {
                 tracing::error!(

@@ -51,6 +51,8 @@ pub(super) struct Checker<'a> {
     pub(super) accepts_future: bool,
     /// Whether a node without `state_dir` gets a default one.
     pub(super) has_default_state: bool,
+    /// Whether any value may be from a snapshot: the settings of a follower do not record which ones are.
+    pub(super) assumes_snapshot: bool,
     /// Whether the settings get a [digest](crate::ConfigDigest).
     pub(super) has_digest: bool,
     /// The digests of the files that keys name, by their paths as the effective values have them.
@@ -91,6 +93,7 @@ impl<'a> Checker<'a> {
             accepts_expired: false,
             accepts_future: false,
             has_default_state: false,
+            assumes_snapshot: false,
             has_digest: false,
             file_digests: BTreeMap::new(),
             main_file: None,

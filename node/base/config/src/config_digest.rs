@@ -116,6 +116,10 @@ impl ProxySpec {
             "default identity limit",
             [u8::from(self.has_default_identity_limit)],
         );
+        // The keys' digest omits a value that equals its default.
+        if self.sets_drain_deadline {
+            input.add("fixed drain deadline", [1]);
+        }
         for ingress in &self.ingresses {
             let address = keys::without_own_address(&ingress.range().without_protocol());
             input.add_auth(&format!("ingress {address}"), &ingress.auth);

@@ -36,6 +36,7 @@ macro_rules! section {
         $($(#[doc = $doc:literal])+ $key:ident $(as $name:ident)?: $type:ty => $setting:expr,)*
     }) => {
         #[allow(dead_code, reason = "some sections are read key by key")]
+        #[derive(Default)]
         pub(crate) struct $section {
             $(pub(crate) $key: Option<$type>,)*
         }
@@ -102,6 +103,14 @@ macro_rules! stored_keys {
             pub(super) fn read(check: &mut $crate::checker::Checker<'_>, table: &$crate::full_key::FullKey) -> Option<Self> {
                 $(let $key = $section::$key().read_if_used(check, table);)*
                 Some(Self { $($key: $key?,)* })
+            }
+
+            /// Checks the values that do not have their default, as those of a file at `table`.
+            pub(crate) fn check_keys(&self, check: &mut $crate::checker::Checker<'_>, table: &$crate::full_key::FullKey) {
+                let defaults = Self::default();
+                $(if self.$key != defaults.$key {
+                    $section::$key().check(check, table, &self.$key);
+                })*
             }
 
             /// Reports the keys in which `new` differs, and reverts those that need a restart.
@@ -185,6 +194,28 @@ macro_rules! settings {
                     $($($opt: $default,)*)?
                     $($($field,)*)?
                     $($($preset: $preset_value,)*)?
+                }
+            }
+
+            /// Checks the fields as the values of a file at `table`, and returns them for the rules between keys. A field
+            /// with its default counts as absent, and costs only a comparison. The `other_keys` of the result are `None`.
+            #[allow(clippy::needless_update, reason = "some sections have no other keys")]
+            pub(crate) fn check_keys(
+                &self,
+                check: &mut $crate::checker::Checker<'_>,
+                table: &$crate::full_key::FullKey,
+            ) -> $section {
+                $section {
+                    $($($req: $section::$req().check(check, table, &self.$req),)*)?
+                    $($($opt: {
+                        let default: $opt_type = $default;
+                        if self.$opt == default {
+                            Some(default)
+                        } else {
+                            $section::$opt().check(check, table, &self.$opt)
+                        }
+                    },)*)?
+                    ..$section::default()
                 }
             }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::UNIX_EPOCH;
 
 use certs::{
@@ -61,6 +62,16 @@ impl DenyEntry {
         entry.map_err(InvalidDenyEntry)
     }
 
+    /// Returns the valid entries of a file that may have errors. Unless it `is_complete`, its last line may be cut off, and
+    /// would then name another identity.
+    pub fn all_in(text: &str, is_complete: bool, own: &Cluster) -> impl Iterator<Item = Self> {
+        text.split_inclusive('\n')
+            .filter(move |line| is_complete || line.ends_with('\n'))
+            // A line from PowerShell's `>>` makes the file invalid, but its revocation cannot wait for the repair.
+            .map(|line| line.replace('\0', ""))
+            .filter_map(|line| Self::parse(line.split('#').next()?, own).ok())
+    }
+
     /// Whether the entry has the name of a proxy of `cluster`.
     pub fn names_proxy_of(&self, cluster: &Cluster) -> bool {
         matches!(self, Self::Identity(who) | Self::IssuedBefore(who, _) if is_proxy_of(who, cluster))
@@ -107,6 +118,10 @@ pub struct DenyList {
     pub file: Option<PathBuf>,
     /// Its lines.
     pub entries: BTreeSet<DenyEntry>,
+    /// Those of `entries` that an embedding program has added.
+    pub by_program: BTreeSet<DenyEntry>,
+    /// Orders the loads of a program: a later one has a higher number. It is 0 for settings from code.
+    pub load_number: u64,
     /// The records of the cluster's list that the node's join file has.
     pub signed_records: Vec<Vec<u8>>,
     /// The entries of the cluster's list. Only a running node has them.
@@ -133,6 +148,24 @@ impl DenyList {
             entries,
             ..Self::default()
         }
+    }
+
+    /// Returns a number for [`Self::load_number`] that is higher than all before it.
+    pub fn next_load_number() -> u64 {
+        static LOADS: AtomicU64 = AtomicU64::new(0);
+        LOADS.fetch_add(1, Ordering::Relaxed) + 1
+    }
+
+    /// Adds the entries in force that new settings of a program must not lift. Only a later load lifts a line of the
+    /// file, and nothing lifts an entry of the program.
+    pub fn keep_entries_of(&mut self, running: &Self) {
+        let kept = match self.load_number > running.load_number {
+            true => &running.by_program,
+            false => &running.entries,
+        };
+        self.entries.extend(kept.iter().cloned());
+        self.by_program.extend(running.by_program.iter().cloned());
+        self.load_number = self.load_number.max(running.load_number);
     }
 
     /// Returns the sets of entries, without those that do not count against `who`.

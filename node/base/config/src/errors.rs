@@ -31,6 +31,8 @@ pub enum Place {
     Set,
     /// In a dedicated flag, such as `--role`.
     Flag(&'static str),
+    /// In the [`Settings`](crate::Settings) that a program has built or changed.
+    Code,
     /// The value was not written.
     Nowhere,
 }
@@ -44,7 +46,7 @@ impl Place {
             Self::Env(name) => (1, nowhere, 0, name),
             Self::Set => (2, nowhere, 0, ""),
             Self::Flag(name) => (3, nowhere, 0, name),
-            Self::Nowhere => (4, nowhere, 0, ""),
+            Self::Code | Self::Nowhere => (4, nowhere, 0, ""),
         }
     }
 }
@@ -336,6 +338,7 @@ pub(super) fn located(place: &Place, key: &str, text: &str) -> String {
         // `--role` is the key `role`, which need not be repeated.
         Place::Flag(name) if name.strip_prefix("--") == Some(key) => "--".to_owned(),
         Place::Flag(name) => format!("{name}: "),
+        Place::Code => "settings from code: ".to_owned(),
         Place::Nowhere => String::new(),
     };
     let separator = if key.is_empty() { "" } else { ": " };

@@ -19,6 +19,8 @@ pub(super) struct Key {
     pub(super) shape: Shape,
     /// The accepted values, as in "duration, 1s to 1h".
     pub(super) accepts: String,
+    /// The most entries of a list, and the remedy for a longer one.
+    pub(super) entries_max: Option<(usize, &'static str)>,
     pub(super) default: KeyDefault,
     /// A value in TOML, for a key without a default value.
     pub(super) example: &'static str,

@@ -10,6 +10,7 @@
 //! | module | contents |
 //! |---|---|
 //! | `sections` | **the declaration of every key**, and the rules between keys |
+//! | `sections/from_code` | applies these declarations and rules to settings that a program has built |
 //! | `spec`, `settings` | all settings of a node as one value; its public form |
 //! | `deny_list`, `http_proxy` | the entries of `tls.deny`; the HTTP proxy of a node |
 //! | `cores` | the number of shards that suits the host |
@@ -180,7 +181,7 @@ pub use sections::volume::PodVolumeAccess;
 pub use sections::volume::VolumeConfig;
 pub use sections::workload::SessionsConfig;
 pub use sections::workload::{KindName, NameOrAny, WorkloadConfig, WorkloadKind, writable_volumes};
-pub use settings::{RoleStartError, Settings};
+pub use settings::Settings;
 pub use sharing::Sharing;
 pub use spec::{AgentSpec, NodeSpec, ProxySpec, RoleConfig, RoleSpec};
 pub use values::allow_rule_warning;

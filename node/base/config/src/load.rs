@@ -335,13 +335,18 @@ fn into_resolved(checked: CheckedLayers) -> Result<Resolved, ConfigErrors> {
         warnings.extend(spec.sharing.warnings(proxy));
     }
     let http_proxy = spec.transport.http_proxy.as_ref();
+    let http_proxy_origin = http_proxy.map(|proxy| proxy.origin().to_owned());
+    let settings = Settings(spec);
+    // A node checks its settings again when it starts. Every test that loads a valid config shows that they pass.
+    #[cfg(any(test, mesh_fuzz))]
+    assert_eq!(settings.check(), Ok(()));
     Ok(Resolved {
         effective: EffectiveConfig {
             values: checked.values,
             origins: checked.origins,
-            http_proxy_origin: http_proxy.map(|proxy| proxy.origin().to_owned()),
+            http_proxy_origin,
         },
-        settings: Settings(spec),
+        settings,
         warnings,
         files: report.files.into_iter().collect(),
         texts: checked.texts,

@@ -1,11 +1,12 @@
 //! Loads a configuration for an embedding program.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use serde_json::Value;
 
 use super::load::{EffectiveConfig, Resolved, Sources, resolve};
-use super::{ConfigErrors, Settings};
+use super::{ConfigErrors, DenyList, Settings};
 
 /// A validated configuration.
 #[derive(Debug, Clone)]
@@ -25,7 +26,10 @@ pub struct Loaded {
 /// # Errors
 /// The errors of all layers at once.
 pub fn load(sources: &Sources) -> Result<Loaded, ConfigErrors> {
-    resolve(sources).map(Resolved::into_loaded)
+    let number = DenyList::next_load_number();
+    let mut loaded = resolve(sources)?.into_loaded();
+    Arc::make_mut(&mut loaded.settings.0.deny).load_number = number;
+    Ok(loaded)
 }
 
 impl Resolved {

@@ -176,7 +176,7 @@ impl Origins {
             Place::Flag(name) => Some(Origin::Flag {
                 flag: (*name).to_owned(),
             }),
-            Place::Nowhere => None,
+            Place::Code | Place::Nowhere => None,
         }
     }
 
@@ -185,7 +185,9 @@ impl Origins {
     pub(super) fn resolve(&self, key: &str, path: &str) -> PathBuf {
         match self.find(key).0 {
             Place::File { path: file, .. } => file.parent().unwrap_or(Path::new("")).join(path),
-            Place::Env(_) | Place::Set | Place::Flag(_) | Place::Nowhere => PathBuf::from(path),
+            Place::Env(_) | Place::Set | Place::Flag(_) | Place::Code | Place::Nowhere => {
+                PathBuf::from(path)
+            }
         }
     }
 }

@@ -12,6 +12,7 @@ pub(super) mod clients;
 pub(super) mod common;
 mod denied;
 pub(super) mod error_page;
+mod from_code;
 pub(super) mod grant;
 pub(super) mod header_edits;
 pub(super) mod health;
@@ -404,6 +405,7 @@ fn read_proxy(
     let store = store.map_or(Some(None), |store| store.validate(check, &proxy).map(Some));
     let dial_needs_grant = proxy.dial_needs_grant.unwrap_or_default();
     spec.has_default_identity_limit = !check.is_set(quic::IDENTITY_LIMIT_KEY);
+    spec.sets_drain_deadline = check.is_set(&key!(proxy.drain_deadline));
     let grants = RootSection::grant().read(check, &FullKey::ROOT);
     let grants = validate_each(&key!(grant), grants, |table, grant| {
         grant.validate(check, table)

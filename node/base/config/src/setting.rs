@@ -25,6 +25,8 @@ pub(super) struct Setting<T> {
     default: Option<T>,
     parse: Parse<T>,
     show: Show<T>,
+    /// Converts a value back to what `parse` reads, for [`Self::check`]. Unlike `show`, it survives [`Self::optional`].
+    write: Show<T>,
 }
 
 impl<T: 'static> Setting<T> {
@@ -50,6 +52,7 @@ impl<T: 'static> Setting<T> {
             default: None,
             parse: Box::new(parse),
             show: Rc::new(|_| None),
+            write: Rc::new(|_| None),
         }
     }
 
@@ -80,6 +83,47 @@ impl<T: 'static> Setting<T> {
             self.read(check, table)
         } else {
             self.default
+        }
+    }
+
+    /// Checks a value that a program has set: writes it to this key of `table`, and parses it as that of a file. Returns
+    /// `None` after an error.
+    ///
+    /// A value has a written form only if [`Self::shown`] follows the last conversion of its setting. Any other value,
+    /// such as the content of a file, is accepted, and the rules between keys see only that its key is set.
+    pub(super) fn check(&self, check: &mut Checker<'_>, table: &FullKey, value: &T) -> Option<T>
+    where
+        T: Clone + PartialEq,
+    {
+        let key = table.declared(&self.key);
+        let written = (self.write)(value).unwrap_or_default();
+        check.replace(&key, written.clone());
+        if written.is_null() {
+            return Some(value.clone());
+        }
+        let earlier_errors = check.report.errors.len();
+        match (self.parse)(check, &key, &self.key) {
+            Some(parsed) if matches!(self.key.shape, Shape::Duration) && parsed != *value => check
+                .reject(
+                    &key,
+                    "has a fraction of a millisecond",
+                    "round it to whole milliseconds",
+                ),
+            Some(_) => Some(value.clone()),
+            // The parser expects that the syntax of the file has excluded such a value, as an integer of 64 bits.
+            None if check.report.errors.len() == earlier_errors => check.reject(
+                &key,
+                format!("{written} is out of range"),
+                format!("choose a valid value ({})", self.key.accepts),
+            ),
+            None => None,
+        }
+    }
+
+    /// Checks only the length of a list that a program has set, against the limit of [`Self::at_most`].
+    pub(super) fn check_len(&self, check: &mut Checker<'_>, table: &FullKey, count: usize) {
+        if let Some((max, remedy)) = self.key.entries_max {
+            limit_entries(check, &table.declared(&self.key), count, max, remedy);
         }
     }
 
@@ -171,6 +215,7 @@ impl<T: 'static> Setting<T> {
     /// Sets how `config show` writes the value.
     pub(super) fn shown<V: Into<Value>>(mut self, show: impl Fn(&T) -> V + 'static) -> Self {
         self.show = Rc::new(move |value| Some(show(value).into()));
+        self.write = self.show.clone();
         self
     }
 
@@ -195,7 +240,10 @@ impl<T: 'static> Setting<T> {
 
     /// The value is `None` if the key is absent.
     pub(super) fn optional(self) -> Setting<Option<T>> {
-        self.map(Some).or(None)
+        let write = self.write.clone();
+        let mut optional = self.map(Some).or(None);
+        optional.write = Rc::new(move |value| write(value.as_ref()?));
+        optional
     }
 
     /// One such table, or a list of 1 to `max`.
@@ -262,6 +310,7 @@ impl<T: 'static> Setting<T> {
             [] => Some(Value::Null),
             entries => entries.iter().map(&*self.show).collect(),
         });
+        list.write = Rc::new(move |entries| entries.iter().map(&*self.write).collect());
         list
     }
 }
@@ -271,12 +320,11 @@ impl<T: 'static> Setting<Vec<T>> {
     pub(super) fn at_most(mut self, max: usize, remedy: &'static str) -> Self {
         self.key.accepts += &format!(", at most {max}");
         let parse = self.parse;
-        self.parse = Box::new(move |check, key, declared| match check.list_len(key) {
-            count if count > max => {
-                let what = format!("has {count} entries, over the limit of {max}");
-                check.reject(key, what, remedy)
-            }
-            _ => parse(check, key, declared),
+        self.key.entries_max = Some((max, remedy));
+        self.parse = Box::new(move |check, key, declared| {
+            let count = check.list_len(key);
+            limit_entries(check, key, count, max, remedy)?;
+            parse(check, key, declared)
         });
         self
     }
@@ -302,6 +350,20 @@ impl<T: 'static> Setting<Vec<T>> {
         });
         self
     }
+}
+
+fn limit_entries(
+    check: &mut Checker<'_>,
+    key: &FullKey,
+    count: usize,
+    max: usize,
+    remedy: &'static str,
+) -> Option<()> {
+    if count > max {
+        let what = format!("has {count} entries, over the limit of {max}");
+        return check.reject(key, what, remedy);
+    }
+    Some(())
 }
 
 fn is_entry_name(name: &str) -> bool {

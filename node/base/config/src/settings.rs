@@ -19,18 +19,6 @@ use super::{
 #[derive(Debug, Clone)]
 pub struct Settings(#[doc(hidden)] pub NodeSpec<NodeConfig>);
 
-/// An error when a proxy or an agent starts alone. `E` is the error of its role.
-#[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum RoleStartError<E> {
-    /// The settings are those of the other role.
-    #[error("the settings are for the role {0}: start that role, or use app::start")]
-    OtherRole(Role),
-    /// The role could not start.
-    #[error(transparent)]
-    Start(E),
-}
-
 impl From<NodeConfig> for Settings {
     /// Adds the defaults of the settings that `config` has no fields for.
     fn from(config: NodeConfig) -> Self {
@@ -100,12 +88,25 @@ impl Settings {
 
     /// Adds an entry of `tls.deny`, such as `user:alice` or `agent:a1 issued-before 2026-12-20T10:00:00Z`.
     ///
+    /// A running node keeps it, whichever settings it gets later, and a proxy adds it to the deny list of the cluster.
+    /// For a refusal that the program can take back, use a hook.
+    ///
     /// # Errors
     /// If the entry is invalid.
     pub fn deny(&mut self, entry: &str) -> Result<&mut Self, InvalidDenyEntry> {
         let entry = DenyEntry::parse(entry, &self.0.common().cluster)?;
-        Arc::make_mut(&mut self.0.deny).entries.insert(entry);
+        let list = Arc::make_mut(&mut self.0.deny);
+        list.by_program.insert(entry.clone());
+        list.entries.insert(entry);
         Ok(self)
+    }
+
+    /// Sets `proxy.peers`: the other proxies of the cluster, each as `host:port` or as the URL of its `Proxy::service`.
+    pub fn set_peers(&mut self, peers: Vec<String>) -> &mut Self {
+        if let NodeConfig::Proxy(proxy) = &mut self.0.base {
+            proxy.peers = peers;
+        }
+        self
     }
 
     /// Sets `proxy.dial_needs_grant`: whether the program and the visitors of sites and ports need a grant.
@@ -139,6 +140,18 @@ impl Settings {
         self
     }
 
+    /// Sets whether a proxy binds the UDP port of `quic.listen`, as it does by default.
+    ///
+    /// Without that port, it has no TCP listener for nodes either, unless [`Self::set_websocket_listen`] names an address.
+    /// Nodes then connect through `Proxy::service`. A reload does not change this, and reports that `quic.listen` needs a
+    /// restart.
+    pub fn set_udp_listen(&mut self, listens: bool) -> &mut Self {
+        if self.role() == Role::Proxy {
+            self.0.transport.udp_listen = listens;
+        }
+        self
+    }
+
     /// Sets `quic.websocket_listen`. By default, a proxy listens on the TCP port that equals its UDP port.
     pub fn set_websocket_listen(&mut self, listen: WebSocketListen) -> &mut Self {
         self.0.transport.websocket_listen = listen;
@@ -157,7 +170,10 @@ impl Settings {
         self
     }
 
-    /// Makes an agent a signer, whose certificates are valid for `days`. Reloads do not change this.
+    /// Lets this node renew the certificates of the cluster, for `days` each time. Reloads do not change this.
+    ///
+    /// A proxy answers the renewals of its own clients, so call this at each replica. An agent must have the name in
+    /// `tls.renew`, which is `signer` by default.
     pub fn serve_renewals(&mut self, authority: Arc<Authority>, days: u32) -> &mut Self {
         self.0.renewal.serve(authority, days);
         self

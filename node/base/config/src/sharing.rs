@@ -156,7 +156,8 @@ impl Checker<'_> {
     /// Whether a follower has `key` from its source, which has checked it by the rules of its own version.
     pub(super) fn is_from_snapshot(&self, key: &FullKey) -> bool {
         let is_copied = |file: &Path| file.starts_with(COPY_DIR);
-        self.named.copy.is_some() && is_in(&self.origins.find(key).0, &is_copied)
+        self.assumes_snapshot
+            || (self.named.copy.is_some() && is_in(&self.origins.find(key).0, &is_copied))
     }
 
     /// Whether `key` is from a snapshot, or from a file in `served`, the directory of a source.

@@ -38,6 +38,8 @@ pub struct NodeSpec<C> {
     pub sets: Arc<Sets>,
     /// The config file leaves `quic.connections_per_identity` out, so that users get a higher limit.
     pub has_default_identity_limit: bool,
+    /// The config file sets `proxy.drain_deadline`: see [`ProxySpec::has_default_drain_deadline`].
+    pub sets_drain_deadline: bool,
     /// The places of a proxy's grants in its config.
     pub grant_origins: GrantOrigins,
     pub sharing: Sharing,
@@ -128,6 +130,7 @@ impl<C> NodeSpec<C> {
             sites: self.sites,
             sets: self.sets,
             has_default_identity_limit: self.has_default_identity_limit,
+            sets_drain_deadline: self.sets_drain_deadline,
             grant_origins: self.grant_origins,
             sharing: self.sharing,
             sessions: self.sessions,

@@ -8,6 +8,7 @@ mod config_digest;
 mod documents;
 mod every_key;
 mod formats;
+mod from_code;
 mod grants;
 mod health;
 mod ingresses;

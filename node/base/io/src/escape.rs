@@ -32,12 +32,21 @@ pub fn line(text: &str) -> Cow<'_, str> {
 /// Like [`line()`], for a whole output: it keeps line feeds, tabs and this program's styles.
 pub fn output(text: &str) -> Cow<'_, str> {
     escape(text, |rest| {
-        rest.starts_with(['\n', '\t'])
-            || rest.strip_prefix("\x1b[").is_some_and(|rest| {
-                let mut ends = STYLES.iter().filter_map(|style| rest.strip_prefix(style));
-                ends.any(|end| end.starts_with('m'))
-            })
+        rest.starts_with(['\n', '\t']) || strip_style(rest).is_some()
     })
+}
+
+/// Like [`output`], but removes this program's styles.
+pub fn plain_output(text: &str) -> String {
+    let mut plain = String::with_capacity(text.len());
+    let output = output(text);
+    let mut rest = &*output;
+    while let Some(start) = rest.find('\x1b') {
+        plain.push_str(&rest[..start]);
+        // `output` has escaped all other sequences.
+        rest = strip_style(&rest[start..]).unwrap_or_default();
+    }
+    plain + rest
 }
 
 /// Escapes the content of an HTML element, or the value of an attribute in quotes.
@@ -54,6 +63,14 @@ pub fn html(text: &str) -> String {
         }
     }
     html
+}
+
+/// Returns the rest of a text that starts with one of this program's styles.
+fn strip_style(text: &str) -> Option<&str> {
+    let parameters = text.strip_prefix("\x1b[")?;
+    STYLES
+        .iter()
+        .find_map(|style| parameters.strip_prefix(style)?.strip_prefix('m'))
 }
 
 /// `is_kept` receives the text from an unprintable character on.

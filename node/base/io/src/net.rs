@@ -35,7 +35,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 pub use self::delegate::assert_writes_vectored;
 pub use self::delegate::delegate;
 pub use self::flow::{FlowSocket, UdpPath};
-pub use self::socket::adopt;
+pub use self::socket::{adopt, tune_tcp_for_quic};
 pub use self::streams::ResetOnDrop;
 pub use self::system::SystemNetwork;
 

@@ -83,17 +83,6 @@ pub fn check_certificate(
     Ok(())
 }
 
-/// Like [`check_certificate`], for the certificate that a machine had before it enrols again. It needs no proof, because
-/// it can only cause a refusal of its sender.
-pub fn check_previous(
-    spec: &NodeSpec<impl RoleConfig>,
-    previous: Option<&[u8]>,
-) -> Result<(), String> {
-    previous.map_or(Ok(()), |certificate| {
-        check_certificate(spec, &certificate.into())
-    })
-}
-
 /// Like [`check_certificate`], for the peer of a connection.
 ///
 /// # Errors

@@ -55,7 +55,7 @@ impl DrainGate {
     /// and only after that call [`Self::release`]. It must also call that if it drops this future.
     pub async fn run(
         &self,
-        drain: &mut Drain,
+        drain: &Mutex<Drain>,
         since: Instant,
         has_substitute: impl Fn() -> bool,
         close_idle: impl Fn(),
@@ -65,7 +65,8 @@ impl DrainGate {
                 has_earlier_work: self.has_earlier_work(),
                 has_substitute: has_substitute(),
             };
-            match drain.poll(Time::since_start(since.elapsed()), input) {
+            let step = drain.lock().poll(Time::since_start(since.elapsed()), input);
+            match step {
                 DrainStep::Wait(until) => tokio::time::sleep_until(since + until.elapsed()).await,
                 DrainStep::BeginRound { holds } => {
                     self.begin_round(holds);

@@ -22,7 +22,7 @@
 //! | `gateway.rs` | SOCKS5 and HTTP proxy requests |
 //! | `observe.rs` | metrics and problems |
 //! | `state_file.rs` | saves a value after each change |
-//! | `hooks.rs` | callbacks of an embedding application |
+//! | `hooks.rs`, `program.rs` | the hooks of an embedding program; its dialer, stream and errors |
 //!
 //! This crate is a part of `node`, and only what `node` re-exports is stable.
 
@@ -44,6 +44,7 @@ pub mod dial;
 pub mod drain;
 pub mod final_end;
 pub mod flow;
+#[cfg(feature = "gateway")]
 pub mod gateway;
 pub mod hooks;
 pub mod instance;
@@ -51,6 +52,7 @@ mod log_target;
 pub mod observe;
 #[cfg_attr(not(unix), path = "paths/unsupported.rs")]
 pub mod paths;
+pub mod program;
 pub mod quic;
 pub mod renewal;
 pub mod revocation;

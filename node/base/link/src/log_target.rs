@@ -1,6 +1,8 @@
 //! The targets of this crate's log events. Operators name them in `log.level`, so they do not follow the modules.
 
 pub(crate) const CONNECT: &str = "node::connect";
+pub(crate) const HOOKS: &str = "node::hooks";
+#[cfg(feature = "gateway")]
 pub(crate) const HTTP: &str = "node::http";
 pub(crate) const INGRESS: &str = "node::proxy::ingress";
 pub(crate) const IO: &str = "node::io";

@@ -14,12 +14,11 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use cap_std::fs::{Dir, Metadata, MetadataExt as _};
 pub use mesh_io::disk::run_blocking;
 use mesh_io::net::{Network, Socket};
 use nix::errno::Errno;
-use nix::fcntl::{OFlag, openat};
-use nix::sys::stat::Mode;
+use nix::fcntl::{AtFlags, OFlag, openat, readlinkat};
+use nix::sys::stat::{FileStat, Mode, SFlag, fstatat, lstat};
 
 /// The most links in one path, as in Linux.
 const LINKS_MAX: usize = 40;
@@ -55,13 +54,13 @@ struct SocketPath {
 struct Resolved {
     /// From the root, or from the target of a kernel link, to the directory that contains the entry. Each has its path
     /// without links.
-    directories: Vec<(Dir, PathBuf)>,
+    directories: Vec<(File, PathBuf)>,
     entry: Entry,
 }
 
 struct Entry {
     name: OsString,
-    metadata: Metadata,
+    metadata: FileStat,
     /// A link of `/proc`, such as `/proc/1/root`, whose text is not its target.
     is_kernel_link: bool,
 }
@@ -88,18 +87,16 @@ impl PathResolver {
         }
     }
 
-    pub fn directory(&mut self, path: &Path) -> io::Result<Dir> {
-        let resolved = self.resolve(path)?;
-        resolved
-            .open(LOCATE | OFlag::O_DIRECTORY)
-            .map(Dir::from_std_file)
+    /// Opens a directory as the start of relative paths.
+    pub fn directory(&mut self, path: &Path) -> io::Result<File> {
+        self.resolve(path)?.open(LOCATE | OFlag::O_DIRECTORY)
     }
 
     /// Opens a regular file for reading. Returns `None` for anything else.
     pub fn file(&mut self, path: &Path) -> io::Result<Option<File>> {
         let resolved = self.resolve(path)?;
         // Checked before too, because opening a pipe or a device has effects.
-        if !resolved.entry.metadata.is_file() && !resolved.entry.is_kernel_link {
+        if file_type(&resolved.entry.metadata) != SFlag::S_IFREG && !resolved.entry.is_kernel_link {
             return Ok(None);
         }
         let file = resolved.open(OFlag::O_RDONLY | OFlag::O_NONBLOCK | OFlag::O_NOCTTY)?;
@@ -149,12 +146,14 @@ impl PathResolver {
                 continue;
             }
             let (directory, place) = &directories[depth];
-            let (metadata, mut place) = (directory.symlink_metadata(&name)?, place.join(&name));
-            let is_kernel_link = metadata.is_symlink() && is_in_proc(&metadata);
+            let mut place = place.join(&name);
+            let metadata = fstatat(directory, name.as_os_str(), AtFlags::AT_SYMLINK_NOFOLLOW)?;
+            let is_link = file_type(&metadata) == SFlag::S_IFLNK;
+            let is_kernel_link = is_link && is_in_proc(&metadata);
             if is_kernel_link && let Some((_, link)) = &confinement {
                 return Err(leaves_volume(link));
             }
-            if !metadata.is_symlink() || is_kernel_link {
+            if !is_link || is_kernel_link {
                 let entry = Entry {
                     name,
                     metadata,
@@ -165,19 +164,19 @@ impl PathResolver {
                 }
                 let next = entry.open(directory, LOCATE | OFlag::O_DIRECTORY)?;
                 if is_kernel_link {
-                    let target = directory.read_link_contents(&entry.name)?;
+                    let target = readlinkat(directory, entry.name.as_os_str())?;
                     place.pop();
                     place.push(target);
                     directories.clear();
                 }
-                directories.push((Dir::from_std_file(next), place));
+                directories.push((next, place));
                 continue;
             }
             links += 1;
             if links > LINKS_MAX {
                 return Err(Errno::ELOOP.into());
             }
-            let mut target = directory.read_link_contents(&name)?;
+            let mut target = PathBuf::from(readlinkat(directory, name.as_os_str())?);
             if let Some((top, volume)) = self.innermost_volume(&mut directories)? {
                 if target.is_absolute() {
                     target = [&directories[top].1, &volume]
@@ -202,7 +201,7 @@ impl PathResolver {
     /// have other developers. First extends `directories` up to the root.
     fn innermost_volume(
         &mut self,
-        directories: &mut Vec<(Dir, PathBuf)>,
+        directories: &mut Vec<(File, PathBuf)>,
     ) -> io::Result<Option<(usize, PathBuf)>> {
         if self.volumes.is_empty() {
             return Ok(None);
@@ -230,26 +229,26 @@ impl Resolved {
 }
 
 impl Entry {
-    fn open(&self, directory: &Dir, mut flags: OFlag) -> io::Result<File> {
+    fn open(&self, directory: &File, mut flags: OFlag) -> io::Result<File> {
         flags.set(OFlag::O_NOFOLLOW, !self.is_kernel_link);
         let flags = flags | OFlag::O_CLOEXEC;
         Ok(openat(directory, self.name.as_os_str(), flags, Mode::empty())?.into())
     }
 }
 
-fn root() -> io::Result<(Dir, PathBuf)> {
+fn root() -> io::Result<(File, PathBuf)> {
     let root = nix::fcntl::open("/", LOCATE | OFlag::O_CLOEXEC, Mode::empty())?;
-    Ok((Dir::from_std_file(root.into()), "/".into()))
+    Ok((root.into(), "/".into()))
 }
 
 /// Inserts the parent of the first directory. Returns `false` if that is a root.
-fn add_parent(directories: &mut Vec<(Dir, PathBuf)>) -> io::Result<bool> {
+fn add_parent(directories: &mut Vec<(File, PathBuf)>) -> io::Result<bool> {
     if directories.len() > DEPTH_MAX {
         return Err(Errno::ENAMETOOLONG.into());
     }
     let (first, place) = directories.first().ok_or(ErrorKind::NotFound)?;
     let parent = openat(first, "..", LOCATE | OFlag::O_CLOEXEC, Mode::empty())?;
-    let parent = Dir::from_std_file(parent.into());
+    let parent = File::from(parent);
     // A directory that is mounted on its own child has the id of its parent too.
     if place.parent().is_none() && directory_id(&parent)? == directory_id(first)? {
         return Ok(false);
@@ -259,8 +258,8 @@ fn add_parent(directories: &mut Vec<(Dir, PathBuf)>) -> io::Result<bool> {
     Ok(true)
 }
 
-fn directory_id(directory: &Dir) -> io::Result<DirectoryId> {
-    let metadata = directory.dir_metadata()?;
+fn directory_id(directory: &File) -> io::Result<DirectoryId> {
+    let metadata = directory.metadata()?;
     Ok((metadata.dev(), metadata.ino()))
 }
 
@@ -284,8 +283,13 @@ fn reversed_names(path: &Path) -> Vec<OsString> {
     names.rev().map(OsStr::to_owned).collect()
 }
 
-fn is_in_proc(link: &Metadata) -> bool {
-    fs::symlink_metadata("/proc/self").is_ok_and(|own| own.is_symlink() && own.dev() == link.dev())
+fn file_type(metadata: &FileStat) -> SFlag {
+    SFlag::from_bits_truncate(metadata.st_mode) & SFlag::S_IFMT
+}
+
+fn is_in_proc(link: &FileStat) -> bool {
+    lstat("/proc/self")
+        .is_ok_and(|own| file_type(&own) == SFlag::S_IFLNK && own.st_dev == link.st_dev)
 }
 
 fn leaves_volume(link: &Path) -> io::Error {

@@ -10,15 +10,19 @@ mod client;
 mod files;
 mod task;
 
+use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Duration;
 
 use certs::{BACKDATED_SECS, Credentials, Enrolment};
 use mesh_config::{RenewalSettings, ReplacedCertificates};
+use mesh_io::clock::WallClock;
+use mesh_io::net::{BoxFuture, Socket};
 use mesh_proto::principal::Principal;
 use mesh_proto::renewal::Schedule;
 use mesh_proto::target::Target;
 use parking_lot::{Mutex, MutexGuard};
+use rustls_pki_types::CertificateDer;
 use serde::{Deserialize, Serialize};
 
 pub use self::client::{AttemptError, post, renew, request_certificate};
@@ -57,6 +61,28 @@ pub struct RenewedBody {
     /// The intermediates. Nodes reject them in `certificate`.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub chain: String,
+}
+
+/// A signer that runs in the process of a proxy, because the embedding program holds the key of the authority.
+pub trait LocalSigner: Debug + Send + Sync {
+    /// Serves one request of `principal` on `socket`.
+    fn serve(
+        self: Arc<Self>,
+        host: Arc<dyn SignerHost>,
+        principal: Principal,
+        socket: Box<dyn Socket>,
+    ) -> BoxFuture<'static, ()>;
+}
+
+/// What a signer needs of the node in which it runs, to renew a certificate.
+pub trait SignerHost: Send + Sync {
+    fn clock(&self) -> &WallClock;
+
+    /// Checks a certificate against the node's deny list. An error is the reason.
+    fn check_certificate(&self, certificate: &CertificateDer<'_>) -> Result<(), String>;
+
+    /// Whether `principal` is the agent in which the signer runs.
+    fn is_own(&self, principal: &Principal) -> bool;
 }
 
 /// The past renewals of a node. A renewal or a reload holds the lock while it replaces the credentials.

@@ -228,7 +228,7 @@ mod tests {
             tracing::subscriber::with_default(subscriber.finish(), &log);
             String::from_utf8(lines.0.lock().unwrap().clone()).unwrap()
         });
-        assert_eq!(plain, anstream::adapter::strip_str(&styled).to_string());
+        assert_eq!(plain, escape::plain_output(&styled));
         plain
     }
 

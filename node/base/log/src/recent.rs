@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::io::{self, Write};
 use std::sync::Arc;
 
+use mesh_io::escape;
 use parking_lot::Mutex;
 use tracing::{Level, Metadata};
 use tracing_subscriber::fmt::MakeWriter;
@@ -56,7 +57,7 @@ impl Ring {
                 .map_or(bytes.len(), |end| end + 1)
         };
         let text = String::from_utf8_lossy(&bytes[start..]);
-        anstream::adapter::strip_str(&text).to_string()
+        escape::plain_output(&text)
     }
 }
 
@@ -181,5 +182,12 @@ mod tests {
         assert_eq!(ring.text(), "");
         ring.push(b"next\n");
         assert_eq!(ring.text(), "next\n");
+    }
+
+    #[test]
+    fn styles_are_removed_and_other_sequences_are_escaped() {
+        let ring = Ring::new(100);
+        ring.push(b"\x1b[2mdim\x1b[0m \x1b[2J\n");
+        assert_eq!(ring.text(), "dim \\u001b[2J\n");
     }
 }

@@ -24,7 +24,6 @@ use std::sync::{Arc, LazyLock};
 /// The allocator of the program. glibc's uses 6 % more CPU for a connection, and musl's twice as much for bulk transfers.
 #[cfg(all(linux, feature = "allocator"))]
 pub use mimalloc::MiMalloc as Allocator;
-use prometheus::core::Collector;
 use rustls::RootCertStore;
 use rustls::client::danger::ServerCertVerifier;
 use rustls::crypto::CryptoProvider;
@@ -205,7 +204,8 @@ pub fn is_running(pid: u32) -> bool {
 ///
 /// # Errors
 /// Returns an error if a metric has an invalid name.
-pub fn process_metrics() -> prometheus::Result<Box<dyn Collector>> {
+#[cfg(any(not(linux), feature = "process-metrics"))]
+pub fn process_metrics() -> prometheus::Result<Box<dyn prometheus::core::Collector>> {
     kernel::process_metrics()
 }
 

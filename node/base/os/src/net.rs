@@ -26,7 +26,7 @@ pub(crate) use self::names::is_multicast_name;
 pub use self::names::lookup_host;
 pub use self::quic::{QuicSocket, can_steer, route_mtu, share_port, steer};
 pub use self::system::{UnixListener, UnixStream};
-pub use self::tcp::TcpStream;
+pub use self::tcp::{TcpStream, limit_unsent_bytes, prefer_bbr};
 #[cfg(unix)]
 use self::unix as system;
 #[cfg(windows)]

@@ -4,6 +4,7 @@ use std::fs::File;
 use std::io::{self, IsTerminal as _, Write};
 
 use futures_util::future::BoxFuture;
+use tokio::io::{AsyncRead, AsyncWrite};
 
 #[cfg_attr(unix, path = "stdio/unix.rs")]
 #[cfg_attr(windows, path = "stdio/windows.rs")]
@@ -85,8 +86,41 @@ pub fn take_stdout() -> io::Result<File> {
     system::take_stdout()
 }
 
-/// Closes the result of [`take_stdout`] for its reader, even if the same socket is the input.
-pub fn close_output(output: tokio::fs::File) {
+/// The result of [`async_input`].
+pub type AsyncInput = Box<dyn AsyncRead + Send + Unpin>;
+
+/// The result of [`async_output`].
+pub type AsyncOutput = Box<dyn AsyncWrite + Send + Unpin>;
+
+/// Returns a reader of the inherited `file` for the current runtime.
+///
+/// `file` stays in blocking mode, because other processes share that mode, and would fail in another one. A pipe on
+/// Linux is opened a second time, with a mode of its own, so that the runtime's thread can read it. For any other file,
+/// each operation runs on a thread of the blocking pool.
+///
+/// # Errors
+/// If the file cannot be duplicated.
+pub fn async_input(file: &File) -> io::Result<AsyncInput> {
+    match system::reopen_input(file) {
+        Some(pipe) => Ok(pipe),
+        None => Ok(Box::new(tokio::fs::File::from_std(file.try_clone()?))),
+    }
+}
+
+/// Like [`async_input`], for writing. The writer has vectored writes, and must be flushed.
+///
+/// # Errors
+/// If the file cannot be duplicated.
+pub fn async_output(file: &File) -> io::Result<AsyncOutput> {
+    match system::reopen_output(file) {
+        Some(pipe) => Ok(pipe),
+        None => Ok(Box::new(tokio::fs::File::from_std(file.try_clone()?))),
+    }
+}
+
+/// Closes the result of [`take_stdout`] for its reader, even if the same socket is the input. Its [`async_output`] must
+/// be dropped too.
+pub fn close_output(output: File) {
     system::shut_down(&output);
     drop(output);
 }

@@ -80,6 +80,10 @@ const YIELDING_RATE_GAIN: u64 = 2;
 /// The longest wait between two paced packets. With packets of Ethernet's size, this is a rate of 46 kbit/s.
 pub(super) const PACING_WAIT_MAX: Duration = Duration::from_millis(250);
 
+/// The longest time for which a receiver of bulk data delays an acknowledgement (`driver/coalesce.rs`). A sender corrects
+/// its pace only that often.
+pub(super) const ACK_WAIT_MAX: Duration = Duration::from_millis(3);
+
 /// A window that never blocks. Above 4 GiB, quinn does not pace either.
 const UNLIMITED_WINDOW: u64 = 1 << 40;
 

@@ -36,6 +36,7 @@
 //! | `room` | small writes do not wait behind bulk data for space in the connection's send window |
 //! | `schedule` | on a fast path, small writes are sent before bulk data |
 //! | `pacer` | packets leave at the rate of the congestion controller |
+//! | `coalesce` | the packets of a bulk transfer are acknowledged and read together |
 //! | `order` | received packets that have overtaken others wait for them |
 //! | `lanes` | a fast stream on a long path gets several flow-control windows |
 //! | `flows` | the datagrams of tunnelled UDP traffic do not starve streams |
@@ -47,6 +48,7 @@
 //!
 //! Locks are taken in the order endpoint, connection, queue. No lock is held while another task runs.
 
+mod coalesce;
 mod connection;
 mod drive;
 mod endpoint;

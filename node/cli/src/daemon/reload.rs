@@ -381,7 +381,7 @@ impl Reloader {
             let mut watched = Vec::from_iter(in_force.iter().map(|file| file.path().to_owned()));
             let ((loaded, auth_files), mut files) = last_read.repeat(|| {
                 let loaded = mesh_config::load_at_reload(&sources, &files, &replaced);
-                let auth_files = AuthFiles::read(in_force, &loaded, &may_return);
+                let auth_files = AuthFiles::read(in_force, loaded.as_ref().err(), &may_return);
                 (loaded, auth_files)
             });
             watched.extend_from_slice(files_of(&loaded));

@@ -17,6 +17,7 @@ use std::thread;
 use clap::Args;
 use mesh_app::{Bound, Parts, Runtimes};
 use mesh_config::{Resolved, Settings, Sources};
+use mesh_link::observe::metrics::{MetricsError, Registry};
 use mesh_log::{Log, LogFile};
 use mesh_os::net::origin::NODE_THREAD;
 use mesh_os::signals::Reload;
@@ -134,7 +135,8 @@ fn serve(
         // Commands on the signer's host mean its proxy.
         let is_signer = settings.renewal().serves.is_some();
         let socket = (!is_signer).then(|| default_socket(settings.0.common())).flatten();
-        let mut bound = mesh_app::start_with_socket(settings, parts, socket.as_deref())
+        let registry = process_registry().map_err(|error| CliError::Failed(format!("cannot register metrics: {error}")))?;
+        let bound = mesh_app::start_loaded(settings, parts, registry, socket.as_deref())
             .await
             .map_err(|error| CliError::Failed(error.to_string()))?;
         reloader.attach(&bound.reload_handle());
@@ -149,7 +151,7 @@ fn serve(
             }
             never = report_connection(connected, on_connected) => match never {},
             error = enrol::needs_restart(agent, sources) => outcome = Err(error),
-            () = reload_until_drain(&mut bound, &mut reloader, &supervisor) => {
+            () = reload_until_drain(&bound, &mut reloader, &supervisor) => {
                 tracing::info!(target: log_target::CLI, "shutting down on a request over the admin API; a signal exits immediately");
             }
         }
@@ -170,6 +172,13 @@ fn serve(
     outcome
 }
 
+/// Returns a registry with the metrics of this process.
+fn process_registry() -> Result<Registry, MetricsError> {
+    let registry = Registry::new();
+    registry.register(mesh_os::host::process_metrics()?)?;
+    Ok(registry)
+}
+
 async fn report_connection(
     connected: Option<watch::Receiver<usize>>,
     report: impl FnOnce(),
@@ -183,7 +192,7 @@ async fn report_connection(
 }
 
 /// Applies changes of the config. Returns when a drain that was requested over the admin API has passed its notice.
-async fn reload_until_drain(bound: &mut Bound, reloader: &mut Reloader, supervisor: &Supervisor) {
+async fn reload_until_drain(bound: &Bound, reloader: &mut Reloader, supervisor: &Supervisor) {
     let node = bound.reload_handle();
     loop {
         tokio::select! {

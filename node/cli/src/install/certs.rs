@@ -354,9 +354,10 @@ fn sign(args: &SignArgs) -> Result<String, CliError> {
     let validity = args
         .lifetime
         .validity(requested.kind, &found.dir, &mut terms)?;
+    // The operator has chosen the file, and the output names its identity.
     let signed = found
         .authority
-        .sign_with(&request, &validity, &terms)
+        .sign_with(&requested, &request, &validity, &terms)
         .map_err(invalid)?;
     reject_authority_name(&signed.identity.name)?;
     args.groups.check_holder(Some(signed.identity.kind))?;

@@ -10,8 +10,7 @@ use bytes::Bytes;
 use certs::{Access, Authority, Kind, NewFile, Request, Validity, write_new};
 use clap::Args;
 use http_body_util::Full;
-use mesh_agent::Agent;
-use mesh_app::{AgentParts, Bound, Parts};
+use mesh_app::{Bound, Parts};
 use mesh_config::join::JoinFile;
 use mesh_config::{LogConfig, Settings, Sources};
 use mesh_io::message::shell_word;
@@ -115,7 +114,7 @@ struct Demo {
     file_addr: SocketAddr,
     /// The proxies. The first one serves the status page.
     nodes: [Bound; 2],
-    agent: Agent,
+    agent: Bound,
 }
 
 impl Demo {
@@ -168,7 +167,7 @@ impl Demo {
             content: join.to_text("")?.as_bytes(),
             access: Access::Private,
         }])?;
-        let agent = start_agent(dir, first_addr, file_addr)?;
+        let agent = start_agent(dir, first_addr, file_addr).await?;
         let demo = Self {
             files,
             identities,
@@ -178,7 +177,7 @@ impl Demo {
             agent,
         };
 
-        let mut connected = demo.agent.connected();
+        let mut connected = demo.agent.agent().context("not an agent")?.connected();
         let one = connected.wait_for(|connected| *connected == 1);
         let Ok(result) = tokio::time::timeout(CONNECT_DEADLINE, one).await else {
             bail!(
@@ -360,7 +359,7 @@ async fn start_proxy(
         .map_err(|error| anyhow!("{error}; {PORTS_HINT}"))
 }
 
-fn start_agent(identities: &Path, proxy: SocketAddr, files: SocketAddr) -> Result<Agent> {
+async fn start_agent(identities: &Path, proxy: SocketAddr, files: SocketAddr) -> Result<Bound> {
     let config = format!(
         r#"role = "agent"
         agent = {{ proxies = ["{proxy}"], connection_count = 1, drain_deadline = "2s" }}
@@ -368,7 +367,9 @@ fn start_agent(identities: &Path, proxy: SocketAddr, files: SocketAddr) -> Resul
         workload = [{{ name = "web", who = ["user:demo"], intercept = ["files"], intercept_all = true, expose = true, env = {{ GREETING = "Hello from the workload." }} }}]"#
     );
     let settings = load(identities, "foo", &config)?;
-    Agent::from_settings(settings, AgentParts::new()).context("cannot start the agent")
+    mesh_app::start(settings, Parts::current())
+        .await
+        .context("cannot start the agent")
 }
 
 fn make_files() -> std::io::Result<tempfile::TempDir> {

@@ -12,10 +12,11 @@ use std::time::Duration;
 use clap::Args;
 use http::uri::Authority;
 use mesh_agent::Agent;
-use mesh_app::AgentParts;
+use mesh_app::{Parts, agent_assembly};
 use mesh_config::{AgentSpec, Role, RoleSpec, Sources};
 use mesh_io::clock::WallClock;
 use mesh_io::tasks::sleep_until;
+use mesh_link::observe::metrics::Registry;
 use mesh_proto::name::NodeName;
 use mesh_proto::target::Target;
 use mesh_proto::wire::SHARE_URLS_MAX;
@@ -152,7 +153,8 @@ async fn serve(
 ) -> Result<(), CliError> {
     let (mut signals, hangup) = (Signals::new()?, mesh_os::signals::hangup());
     let share = Arc::new(Share::new(options));
-    let agent = Agent::from_spec(config, AgentParts::new().into(), Some(share))
+    let assembly = agent_assembly(Parts::current(), Registry::new());
+    let agent = Agent::from_spec(config, assembly, Some(share))
         .map_err(|error| CliError::Failed(error.to_string()))?;
     let outcome = tokio::select! {
         biased;

@@ -148,7 +148,9 @@ impl AccessLogEntry {
         let Some((agent, target)) = destination else {
             return Ok(());
         };
-        let actor = readmitted.actor.clone();
+        // The authorizer of an embedding program knows the request by its original principal.
+        let original = self.principal().cloned().map(Actor::from);
+        let actor = original.unwrap_or_else(|| readmitted.actor.clone());
         let aliases = admission
             .site
             .as_ref()

@@ -16,8 +16,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use certs::{Authority, Credentials, Kind, Request, Validity};
-use mesh_agent::{Agent, AgentAssembly};
-use mesh_config::{AgentConfig, IngressConfig, IngressKind, ProxyConfig};
+use mesh_agent::{Agent, AgentAssembly, Listeners};
+use mesh_config::{AgentConfig, IngressConfig, IngressKind, NodeSpec, ProxyConfig};
 use mesh_io::clock::WallClock;
 use mesh_io::net::SystemNetwork;
 use mesh_link::hooks::{DialInfo, Hooks};
@@ -94,8 +94,8 @@ impl Mesh {
             authorizer: Some(Arc::new(authorizer)),
             ..Hooks::default()
         };
-        let proxy = Proxy::from_settings(
-            config.into(),
+        let proxy = Proxy::from_spec(
+            NodeSpec::new(config),
             ProxyAssembly {
                 network: Arc::new(SystemNetwork),
                 registry: Registry::new(),
@@ -105,6 +105,7 @@ impl Mesh {
                 store: None,
                 shards: vec![Handle::current()],
                 edge: crate::create,
+                signer: None,
             },
         )
         .await
@@ -126,8 +127,9 @@ impl Mesh {
             hooks: Hooks::default(),
             shards: vec![Handle::current()],
             extend: |_, _| {},
+            listeners: Listeners::default(),
         };
-        let agent = Agent::from_settings(config.into(), assembly).unwrap();
+        let agent = Agent::from_spec(NodeSpec::new(config), assembly, None).unwrap();
         for _ in 0..500 {
             if !proxy.agent_connections().is_empty() {
                 break;

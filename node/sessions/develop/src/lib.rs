@@ -65,6 +65,9 @@ use self::workload::VolumeMounts;
 /// count only until their upgrade.
 const WORKLOAD_STREAMS_MAX: usize = 256;
 
+/// The most requests that the HTTP/2 connections of all sessions run in addition to their reserved ones.
+const WORKLOAD_SHARED_REQUESTS_MAX: usize = 256;
+
 /// The most connections to the localhost of pods. Each has one to the API server.
 const POD_CONNECTIONS_MAX: usize = 1024;
 
@@ -80,6 +83,7 @@ struct DevelopContext {
     half_closed: HalfClosedClients,
     /// Limits the streams to the workload API.
     workload_streams: Semaphore,
+    workload_requests: Semaphore,
     pod_connections: Arc<Semaphore>,
     volumes: VolumeMounts,
     config: Arc<Live<AgentSpec>>,
@@ -105,6 +109,7 @@ impl DevelopContext {
             copies: Copies::new(pool.cut.clone(), COPIES_BYTES_MAX),
             half_closed: HalfClosedClients::default(),
             workload_streams: Semaphore::new(WORKLOAD_STREAMS_MAX),
+            workload_requests: Semaphore::new(WORKLOAD_SHARED_REQUESTS_MAX),
             pod_connections: Arc::new(Semaphore::new(POD_CONNECTIONS_MAX)),
             volumes: VolumeMounts::default(),
             config: pool.config.clone(),

@@ -4,6 +4,7 @@
 mod authenticate;
 mod document;
 mod env_file;
+mod http2;
 mod intercept_api;
 mod intercept_rights;
 mod pod_port;
@@ -45,7 +46,7 @@ use tokio::sync::{SemaphorePermit, mpsc};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use self::authenticate::authenticate;
+use self::authenticate::{UserConnection, authenticate};
 use self::document::Document;
 pub(crate) use self::intercept_api::supervise_intercepts;
 use self::pod_port::PortStream;
@@ -58,7 +59,7 @@ use super::kubernetes::{self, DiscoveredWorkload};
 use super::remedy::Remedy;
 use crate::log_target;
 
-/// The longest time for one request and its response.
+/// The longest time for the requests of a connection and their responses.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// How long the agent waits for a session to close its end of an unused reverse connection.
@@ -76,7 +77,7 @@ pub(crate) fn is_target(agent: &DevelopContext, target: &Target) -> bool {
         && !agent.config().sessions.workloads.is_empty()
 }
 
-/// Serves one request on a stream that a proxy has dialled on behalf of `user`. After `idle_end`, an idle stream closes.
+/// Serves a stream that a proxy has dialled on behalf of `user`. After `idle_end`, an idle stream closes.
 pub(crate) async fn serve(
     agent: Arc<DevelopContext>,
     user: Principal,
@@ -91,7 +92,7 @@ pub(crate) async fn serve(
     let (socket, forwarding) = pipe::from_tunnel(stream);
     let mut forwarding = Box::pin(maybe_done(forwarding));
     let handshake = Box::pin(authenticate(agent.config(), &agent.clock, &user, socket));
-    let (socket, certificate, actor) = match beside(&mut forwarding, handshake).await {
+    let (connection, certificate, actor) = match beside(&mut forwarding, handshake).await {
         Ok(accepted) => accepted,
         Err(error) => {
             let why = error.to_string();
@@ -114,8 +115,8 @@ pub(crate) async fn serve(
         agent: agent.clone(),
         user: actor,
     };
-    let served = Box::pin(serve_request(
-        developer, denial, socket, forwarding, permit, idle_end,
+    let served = Box::pin(serve_requests(
+        developer, denial, connection, forwarding, permit, idle_end,
     ));
     let why = tokio::select! {
         biased;
@@ -126,19 +127,27 @@ pub(crate) async fn serve(
     tracing::info!(target: "audit", who = %user, action = %"workload-connect", why, "ended");
 }
 
-/// Serves the request of an authenticated user, and the stream after an upgrade.
-async fn serve_request(
+/// Serves the requests of an authenticated user, and the stream after an upgrade.
+async fn serve_requests(
     developer: Developer,
     denial: Option<String>,
-    mut socket: Box<dyn Socket>,
+    connection: UserConnection,
     mut forwarding: impl Future<Output = ()> + Unpin,
     permit: Option<SemaphorePermit<'_>>,
     idle_end: IdleEnd,
 ) {
-    let exchange = Box::pin(timeout(
-        REQUEST_TIMEOUT,
-        respond(developer, denial, &mut socket, idle_end.clone()),
-    ));
+    let mut socket = connection.socket;
+    let exchange = Box::pin(timeout(REQUEST_TIMEOUT, async {
+        if !connection.is_http2 {
+            return respond(developer, denial, &mut socket, idle_end.clone()).await;
+        }
+        let agent = developer.agent.clone();
+        let routes = for_developer(plain_routes(), developer, denial);
+        let shared = &agent.workload_requests;
+        let head_timeout = agent.config().common.quic.handshake_timeout;
+        http2::serve(routes, &mut socket, shared, head_timeout, idle_end.clone()).await?;
+        Ok(None)
+    }));
     let responded = beside(&mut forwarding, exchange).await;
     let mut reverse = match responded.unwrap_or_else(|elapsed| Err(elapsed.into())) {
         Ok(Some(Upgrade::Reverse(reverse))) => reverse,
@@ -210,7 +219,33 @@ enum Upgrade {
     Port(PortStream),
 }
 
-/// Responds to one request; with 403 if there is a `denial`.
+/// Returns the routes without an upgrade, which both versions of HTTP serve.
+fn plain_routes() -> Router<Developer> {
+    Router::new()
+        .route("/v1/workloads", get(list))
+        .route("/v1/workloads/{name}", get(show))
+        .route("/v1/workloads/{name}/events", get(events))
+        .route("/v1/workloads/{name}/file", get(file))
+        .route("/v1/workloads/{name}/resolve", get(resolve::answer))
+}
+
+/// Completes `routes`. They respond with 403 if there is a `denial`.
+fn for_developer(
+    routes: Router<Developer>,
+    developer: Developer,
+    denial: Option<String>,
+) -> Router {
+    routes
+        .layer(middleware::map_request(move |request: Request| {
+            std::future::ready(match &denial {
+                Some(why) => Err(RequestError(StatusCode::FORBIDDEN, why.clone())),
+                None => Ok(request),
+            })
+        }))
+        .with_state(developer)
+}
+
+/// Responds to one request of HTTP/1.1.
 async fn respond(
     developer: Developer,
     denial: Option<String>,
@@ -221,26 +256,15 @@ async fn respond(
     let (sender, mut upgraded) = mpsc::channel::<ReverseConnection>(1);
     let (volume_sender, mut volumes) = mpsc::channel::<VolumeStream>(1);
     let (port_sender, mut ports) = mpsc::channel::<PortStream>(1);
-    let routes = Router::new()
-        .route("/v1/workloads", get(list))
-        .route("/v1/workloads/{name}", get(show))
-        .route("/v1/workloads/{name}/events", get(events))
-        .route("/v1/workloads/{name}/file", get(file))
+    let routes = plain_routes()
         .route("/v1/workloads/{name}/ports/{port}", get(pod_port::open))
-        .route("/v1/workloads/{name}/resolve", get(resolve::answer))
         .route("/v1/workloads/{name}/volumes/{volume}", get(volume::open))
         .route(
             "/v1/services/{name}/reverse-connection",
             get(intercept_api::open).delete(intercept_api::end),
-        )
-        .layer(middleware::map_request(move |request: Request| {
-            std::future::ready(match &denial {
-                Some(why) => Err(RequestError(StatusCode::FORBIDDEN, why.clone())),
-                None => Ok(request),
-            })
-        }))
-        .layer(middleware::map_response(close_unless_upgraded))
-        .with_state(developer);
+        );
+    let routes = for_developer(routes, developer, denial)
+        .layer(middleware::map_response(close_unless_upgraded));
     let mut extensions = http::Extensions::new();
     extensions.insert(idle_end);
     extensions.insert(sender);

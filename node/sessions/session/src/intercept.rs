@@ -312,13 +312,9 @@ impl Intercept {
             pools.retain(|agent, state| !state.is_refused() || agents.contains(agent));
             for agent in agents {
                 pools.entry(agent.clone()).or_insert_with(|| {
-                    tasks.spawn(pool::run(
-                        self.clone(),
-                        WorkloadApi {
-                            agent,
-                            ..self.context.api.clone()
-                        },
-                    ));
+                    let own = &self.context.api;
+                    let api = WorkloadApi::new(own.dialer.clone(), own.credentials.clone(), agent);
+                    tasks.spawn(pool::run(self.clone(), api));
                     PoolState::Connecting
                 });
             }

@@ -6,7 +6,7 @@
 //! | file | contents |
 //! |---|---|
 //! | `session.rs` | starts a session, applies changes of its workload, and ends it |
-//! | `api.rs` | the client of an agent's workload API |
+//! | `api.rs`, `api/` | the client of an agent's workload API, and the connection that it keeps |
 //! | `updates.rs` | receives the changes of a workload |
 //! | `services.rs`, `listener.rs` | an address and a local listener for each service |
 //! | `udp_ports.rs` | the sockets of UDP services |

@@ -28,7 +28,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use ipnet::{IpNet, Ipv4Net};
+use ipnet::Ipv4Net;
 use mesh_api::workload::{Workload, WorkloadName, WorkloadService};
 use mesh_io::http::executor::TrackedExecutor;
 use mesh_io::tasks::Tasks;
@@ -36,6 +36,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+use self::host_routes::RouteWatcher;
 use self::mirror::Mirrors;
 use self::name_server::NameServer;
 use self::names::Names;
@@ -57,7 +58,7 @@ pub(super) const NAME_SERVER: Ipv4Addr = Ipv4Addr::new(127, 1, 30, 53);
 /// The addresses of remote names whose own addresses would not lead to the agent.
 pub(super) const STAND_INS: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(127, 2, 0, 0), 16);
 
-/// The interval at which listening ports and routes are read. The kernel does not announce new listeners.
+/// The interval at which listening ports and routes are checked. The kernel does not announce new listeners.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The pause after a failed accept, whose usual cause is a lack of file descriptors.
@@ -139,7 +140,8 @@ impl SessionNetwork {
             own_ports,
             connections.clone(),
             warnings,
-        );
+        )
+        .await;
         let ((refreshes, requests), routes_changed) = (mpsc::channel(1), Arc::<Notify>::default());
         let polling = poll(mirrors, requests, routes_changed.clone());
         listeners.spawn(async { match polling.await {} });
@@ -262,7 +264,7 @@ async fn poll(
     mut requests: mpsc::Receiver<oneshot::Sender<()>>,
     routes_changed: Arc<Notify>,
 ) -> Infallible {
-    let mut routes: Vec<IpNet> = host_routes::read();
+    let mut routes = RouteWatcher::new();
     loop {
         let request = tokio::select! {
             Some(request) = requests.recv() => Some(request),
@@ -270,9 +272,7 @@ async fn poll(
         };
         mirrors.refresh().await;
         drop(request);
-        let current = host_routes::read();
-        if current != routes {
-            routes = current;
+        if routes.has_changed() {
             routes_changed.notify_one();
         }
     }

@@ -218,13 +218,16 @@ impl Session {
 
     /// Fetches the workload, makes its files and services available, and starts the intercepts.
     pub async fn start(&mut self, intercepts: &[InterceptSpec]) -> Result<()> {
+        // First, because the workload is on its way meanwhile.
+        if self.isolation.mode() == Mode::Namespace {
+            let namespaces = Namespaces::create(&self.directory).await?;
+            self.state.init_pid = namespaces.init_pid();
+            self.isolation = Isolation::Namespace(Box::new(namespaces));
+        }
         let first = self.updates.recv().await;
         let first = first.context("cannot fetch the workload")??;
         match self.isolation.mode() {
             Mode::Namespace => {
-                let namespaces = Namespaces::create(&self.directory).await?;
-                self.state.init_pid = namespaces.init_pid();
-                self.isolation = Isolation::Namespace(Box::new(namespaces));
                 let (plan, namespaces) = self
                     .network_plan
                     .take()

@@ -16,9 +16,6 @@ use super::isolation::{Isolation, Mode, sudo_user};
 use super::namespace::file_set::{DATA_LINK, FileSet};
 use super::undo_journal::{Change, SessionDir, is_changed};
 
-/// The most files that are fetched at one time.
-const CONCURRENT_FETCHES_MAX: usize = 8;
-
 /// The most attempts to fetch files that belong to one version of the workload.
 const FETCH_ATTEMPTS_MAX: usize = 3;
 
@@ -111,7 +108,7 @@ impl SessionFiles {
             .retain(|path, (tried, _)| tried.is_none() || tried.as_ref() == versions.get(path));
         let outdated = self.outdated(workload, mode);
         let mut fetched = Vec::new();
-        for chunk in outdated.chunks(CONCURRENT_FETCHES_MAX) {
+        for chunk in outdated.chunks(self.api.concurrent_fetches_max()) {
             let fetches = chunk.iter().map(|(path, _)| self.content(path));
             let contents = try_join_all(fetches).await?;
             for ((path, place), content) in chunk.iter().cloned().zip(contents) {

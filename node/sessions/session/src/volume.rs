@@ -14,6 +14,7 @@ mod mount;
 mod open_file;
 mod relay;
 mod server;
+mod walk;
 
 use std::collections::BTreeMap;
 use std::fs;

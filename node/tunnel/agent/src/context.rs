@@ -5,6 +5,7 @@ use std::sync::{Arc, OnceLock};
 use mesh_config::{AgentSpec, AuthFiles, DenyList, Reloaded};
 use mesh_io::net::BoxFuture;
 use mesh_link::denied::{Authorities, DenialRole, Denials};
+use mesh_link::hooks::Rounds;
 use mesh_link::observe::problems::{LastReload, Rejection};
 use mesh_link::renewal::RenewalHistory;
 use mesh_pool::{PoolContext, PoolParts};
@@ -15,6 +16,7 @@ use tokio_util::sync::CancellationToken;
 use crate::extension::{Extensions, SoleService};
 use crate::identity::IdentityContext;
 use crate::serve::ServeContext;
+use crate::serve::embedded::Listeners;
 
 /// The state of a whole agent.
 #[derive(Debug)]
@@ -25,6 +27,7 @@ pub struct AgentContext {
     pub(super) started: Instant,
     /// When the shutdown began.
     pub(super) leaving_since: OnceLock<Instant>,
+    pub(super) rounds: Rounds,
     pub renewals: RenewalHistory,
     pub last_reload: LastReload,
 }
@@ -35,6 +38,7 @@ impl AgentContext {
         parts: PoolParts,
         config: AgentSpec,
         extend: fn(&Arc<PoolContext>, &mut Extensions),
+        embedded: Listeners,
         sole_service: Option<Arc<dyn SoleService>>,
     ) -> (Arc<Self>, Vec<BoxFuture<'static, ()>>) {
         parts.node_metrics.set_config_digest(config.config_digest());
@@ -57,11 +61,18 @@ impl AgentContext {
         let tasks = std::mem::take(&mut extensions.tasks);
         let identity = IdentityContext::new(pool.clone(), extensions.secret_store.take());
         let context = Arc::new(Self {
-            serve: ServeContext::new(pool.clone(), identity.clone(), extensions, sole_service),
+            serve: ServeContext::new(
+                pool.clone(),
+                identity.clone(),
+                extensions,
+                embedded,
+                sole_service,
+            ),
             identity,
             pool,
             started: Instant::now(),
             leaving_since: OnceLock::new(),
+            rounds: Rounds::default(),
             renewals,
             last_reload: LastReload::default(),
         });
@@ -90,6 +101,14 @@ impl AgentContext {
         self.replace_config(Some(config.deny.clone()), config);
         self.config().log_access_since(&before, &reloaded.changed);
         reloaded
+    }
+
+    /// Asks the program's authorizer again about the open streams, whenever the program requests that. Never completes.
+    pub(super) async fn reauthorize_on_request(self: Arc<Self>) {
+        // Open streams repeat their checks after each change of the config.
+        let enforce = || self.pool.config.edit(|_| ());
+        let round = || self.pool.authorizations.ask_again(enforce);
+        self.rounds.run(round).await;
     }
 
     /// Applies the lines of `tls.deny`, and nothing else.

@@ -14,6 +14,7 @@
 
 mod context;
 pub mod extension;
+mod handle;
 mod identity;
 mod log_target;
 mod report;
@@ -22,7 +23,8 @@ mod start;
 pub mod targets;
 
 pub use self::context::AgentContext;
+pub use self::handle::{Agent, ConnectionState};
 pub use self::identity::applicant;
 pub use self::report::AgentReporter;
-pub use self::serve::embedded::{Caller, ListenError, Listener, ServiceStream};
-pub use self::start::{Agent, AgentAssembly, StartError};
+pub use self::serve::embedded::{Caller, Listener, Listeners};
+pub use self::start::AgentAssembly;

@@ -40,7 +40,7 @@ use mesh_io::net::Socket;
 use mesh_link::answer::{answer, refuse};
 use mesh_link::denied;
 use mesh_link::flow::{self, TargetEnd};
-use mesh_link::hooks::DialInfo;
+use mesh_link::hooks::OpenDial;
 use mesh_link::observe::metrics::StreamMeter;
 use mesh_link::quic::frames::{FrameError, FrameReader};
 use mesh_link::quic::stall::StreamClient;
@@ -56,7 +56,7 @@ use tokio::time::Instant;
 use self::access::AccessEntry;
 pub(crate) use self::context::ServeContext;
 use self::resume::NewStream;
-use self::revocation::{Reached, flow_revoked, stream_revoked};
+use self::revocation::{Reached, denied_by_program, flow_revoked, stream_revoked};
 use crate::extension::{Accepted, StreamServer};
 use crate::log_target;
 use crate::targets::{DialledAddress, TargetConnection};
@@ -212,7 +212,11 @@ async fn stream(
         }
         Destination::Server(server, permit) => {
             let stream = TunnelStream::of(send, recv);
-            server.serve(dial, &connection, stream, permit).await;
+            tokio::select! {
+                biased;
+                () = Box::pin(denied_by_program(&context, dial)) => access.note_revoked(),
+                () = server.serve(dial, &connection, stream, permit) => {}
+            }
         }
     }
 }
@@ -226,6 +230,8 @@ async fn stream(
 struct ServedDial {
     dial: Dial,
     kind: DialKind,
+    /// Lets the program's authorizer decide about the stream again.
+    _open: Option<Box<OpenDial>>,
 }
 
 impl StreamClient for ServedDial {
@@ -350,7 +356,13 @@ async fn read_request(
         Ok(Ok((
             kind,
             Open::Dial(dial) | Open::Flow(dial) | Open::Resume(_, dial) | Open::WithId(dial),
-        ))) => admit(context, ServedDial { dial, kind }, send),
+        ))) => {
+            let _open = context
+                .pool
+                .authorizations
+                .hold(|| context.dial_info(&dial));
+            admit(context, ServedDial { dial, kind, _open }, send)
+        }
         Ok(Ok((_, Open::Control(_)))) => Err(Refused::new(
             Reason::Unsupported,
             "the agent already has a control stream with its proxy",
@@ -425,15 +437,12 @@ async fn authorize(
     }
     context.targets.refuse_alias(dial, protocol)?;
 
-    let info = || DialInfo {
-        agent: dial.agent.clone(),
-        target: dial.target.clone(),
-        principal: dial.principal.clone(),
-    };
-    if let Err(why) = context.pool.hooks.authorize_by(protocol, info).await {
-        return Err(Refused::new(Reason::NotAllowed, &why));
-    }
-    Ok(())
+    let deadline = Duration::from_millis(dial.deadline_ms).min(DEADLINE_MAX);
+    let authorizations = &context.pool.authorizations;
+    let authorized = authorizations.authorize(protocol, deadline, || context.dial_info(dial));
+    authorized
+        .await
+        .map_err(|(reason, why)| Refused::new(reason, &why))
 }
 
 /// Authorizes `dial`, and connects to its target within its deadline. It sets `dialled` if it dials an address.

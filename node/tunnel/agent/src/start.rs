@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use mesh_config::{AgentSpec, Role, RoleSpec, RoleStartError, Settings};
+use mesh_config::AgentSpec;
 use mesh_io::clock::WallClock;
 use mesh_io::net::Network;
 use mesh_io::tasks::Tasks;
@@ -11,38 +11,28 @@ use mesh_link::connect::CLOSE_GRACE;
 use mesh_link::hooks::Hooks;
 use mesh_link::instance;
 use mesh_link::observe::metrics::{MetricsError, NodeMetrics, shards};
+use mesh_link::program::Error;
 use mesh_link::quic::stall::StallBudget;
-use mesh_pool::dialer::Dialer;
 use mesh_pool::leave::Leave;
 use mesh_pool::metrics::AgentMetrics;
 use mesh_pool::{PoolContext, PoolParts};
 use mesh_proto::drain::Drain;
-use mesh_proto::name::InvalidName;
 use mesh_quic::keys::EndpointKeys;
 use mesh_quic::random::Random;
+use parking_lot::Mutex;
 use prometheus::Registry;
 use tokio::runtime::Handle;
-use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::context::AgentContext;
 use crate::extension::{Extensions, SoleService};
 use crate::identity::{denials, renewal};
 use crate::log_target;
-use crate::report::AgentReporter;
-use crate::serve::embedded::{ListenError, Listener};
+use crate::serve::embedded::Listeners;
 use crate::serve::health;
 use crate::serve::service_listener::ServiceListeners;
 
-/// An error when an agent starts. Nothing continues to run.
-#[derive(Debug, thiserror::Error)]
-pub enum StartError {
-    /// The metrics could not be registered.
-    #[error("cannot register metrics: {0}; does the registry hold another node's?")]
-    Metrics(#[from] MetricsError),
-}
-
-/// The parts from which an agent is created, besides its config. `mesh-app` creates this from the public `AgentParts`,
+/// The parts from which an agent is created, besides its config. `mesh-app` creates this from the public `Parts`,
 /// which documents the fields, and adds the signer and developer sessions.
 #[derive(Debug)]
 pub struct AgentAssembly {
@@ -52,11 +42,12 @@ pub struct AgentAssembly {
     pub clock: WallClock,
     pub hooks: Hooks,
     pub shards: Vec<Handle>,
+    pub listeners: Listeners,
     /// Adds the extensions. The agent calls it once, before it starts any task.
     pub extend: fn(&Arc<PoolContext>, &mut Extensions),
 }
 
-/// A running agent. Dropping it cuts all streams immediately; use [`Agent::shutdown`] to leave in order.
+/// The tasks of an agent. Dropping them cuts all streams immediately.
 ///
 /// # Shutdown
 ///
@@ -69,43 +60,30 @@ pub struct AgentAssembly {
 /// 3. A connection closes when its proxy has answered `Released` and no stream is left. At the deadline, the remaining
 ///    streams are cut and counted.
 #[derive(Debug)]
-pub struct Agent {
-    context: Arc<AgentContext>,
+pub(crate) struct RunningAgent {
+    pub(crate) context: Arc<AgentContext>,
     /// Overrides the config's deadline.
-    drain_deadline: Option<Duration>,
+    pub(crate) drain_deadline: Option<Duration>,
     pool_task: Tasks,
     listeners: ServiceListeners,
     background: Tasks,
 }
 
-impl Agent {
-    /// Starts an agent without the metrics and admin listeners of `app::start`. It connects in
-    /// the background and retries without a limit; see [`Agent::connected`]. Pass an `AgentParts` as `parts`.
-    ///
-    /// # Errors
-    /// If the settings are a proxy's, or the agent cannot start.
-    pub fn from_settings(
-        settings: Settings,
-        parts: impl Into<AgentAssembly>,
-    ) -> Result<Self, RoleStartError<StartError>> {
-        let RoleSpec::Agent(spec) = settings.0.into_role() else {
-            return Err(RoleStartError::OtherRole(Role::Proxy));
-        };
-        Self::from_spec(*spec, parts.into(), None).map_err(RoleStartError::Start)
-    }
-
-    /// With `sole_service`, the agent refuses all other targets.
-    #[doc(hidden)]
-    pub fn from_spec(
+impl RunningAgent {
+    /// With `sole_service`, the agent refuses all other targets. After an error, nothing continues to run.
+    pub(crate) fn start(
         config: AgentSpec,
         parts: AgentAssembly,
         sole_service: Option<Arc<dyn SoleService>>,
-    ) -> Result<Self, StartError> {
-        let node_metrics = NodeMetrics::new(&parts.registry)?;
-        node_metrics.identify(&parts.registry, &config.common.credentials)?;
-        shards::register(&parts.registry, &parts.shards)?;
+    ) -> Result<Self, Error> {
+        let register = || {
+            let node_metrics = NodeMetrics::new(&parts.registry)?;
+            node_metrics.identify(&parts.registry, &config.common.credentials)?;
+            shards::register(&parts.registry, &parts.shards)?;
+            Ok::<_, MetricsError>((node_metrics, AgentMetrics::new(&parts.registry)?))
+        };
+        let (node_metrics, metrics) = register().map_err(Error::new)?;
         node_metrics.reloaded(true, parts.clock.unix_seconds());
-        let metrics = AgentMetrics::new(&parts.registry)?;
         let quic = &config.common.quic;
         let pool_parts = PoolParts {
             network: parts.network,
@@ -126,8 +104,18 @@ impl Agent {
             metrics,
             shards: parts.shards.clone(),
         };
-        let (context, extension_tasks) =
-            AgentContext::new(pool_parts, config, parts.extend, sole_service);
+        let (context, extension_tasks) = AgentContext::new(
+            pool_parts,
+            config,
+            parts.extend,
+            parts.listeners,
+            sole_service,
+        );
+        let early_listeners = context.serve.embedded.names();
+        for name in &early_listeners {
+            let checked = context.serve.check_listener(name, early_listeners.len());
+            checked.inspect_err(|_| context.serve.embedded.close())?;
+        }
         let first = parts
             .shards
             .first()
@@ -141,6 +129,9 @@ impl Agent {
         background.spawn_on(health::run(context.serve.health.clone()), &first);
         let address_check = mesh_pool::address_check::run(context.pool.clone(), context.config());
         background.spawn_on(address_check, &first);
+        if context.pool.authorizations.has_authorizer() {
+            background.spawn_on(context.clone().reauthorize_on_request(), &first);
+        }
         for task in extension_tasks {
             background.spawn_on(task, &first);
         }
@@ -179,53 +170,12 @@ impl Agent {
         })
     }
 
-    /// Returns the number of open connections to proxies, without replaced ones, as a watch. `/readyz` uses it.
-    #[must_use]
-    pub fn connected(&self) -> watch::Receiver<usize> {
-        self.context.pool.connections.count()
-    }
-
-    /// Returns the shared state.
-    #[doc(hidden)]
-    pub fn shared(&self) -> Arc<AgentContext> {
-        self.context.clone()
-    }
-
-    /// Returns the source of the agent's status for the admin API.
-    #[doc(hidden)]
-    pub fn reporter(&self) -> AgentReporter {
-        AgentReporter::new(self.context.clone())
-    }
-
-    /// Sets the deadline of the next drain, instead of the config's.
-    pub fn set_drain_deadline(&mut self, deadline: Option<Duration>) {
-        self.drain_deadline = deadline;
-    }
-
-    /// Returns a dialer for the targets of `agent`, another agent of this cluster, in the form that users write. It
-    /// dials through one of this agent's proxies, whose policy must allow the dial. By default, agents may not dial.
-    ///
-    /// # Errors
-    /// Returns an error if `agent` is not a valid name.
-    pub fn dialer(&self, agent: &str) -> Result<Dialer, InvalidName> {
-        Ok(Dialer::new(self.context.pool.clone(), agent.parse()?))
-    }
-
-    /// Offers the target `service:NAME`, which this process serves without a port. Grants, deny lists and authorizers
-    /// apply as to any other service. It needs no rule in `agent.allow`.
-    ///
-    /// # Errors
-    /// Returns an error if `name` is invalid or in use, or if the agent has too many services.
-    pub fn listen(&self, name: &str) -> Result<Listener, ListenError> {
-        Listener::open(&self.context.serve, name.parse()?)
-    }
-
     /// Leaves in order: notifies the proxies, waits for streams until `drain_deadline`, and cuts the others.
     ///
     /// The agent accepts dials while it waits for any stream, but at most until one second
     /// before the deadline. Proxies only dial it if no other process of its name is connected. All tasks have ended
     /// when this returns. Returns the number of streams that were cut.
-    pub async fn shutdown(mut self) -> u64 {
+    pub(crate) async fn shutdown(mut self) -> u64 {
         let pool = &self.context.pool;
         let deadline = self
             .drain_deadline
@@ -248,9 +198,8 @@ impl Agent {
         // If another process can take the dials, the proxies send none here.
         let has_substitute = || false;
         let gate = &pool.gate;
-        let mut drain = Drain::agent(deadline);
-        gate.run(&mut drain, since, has_substitute, close_idle)
-            .await;
+        let drain = Mutex::new(Drain::agent(deadline));
+        gate.run(&drain, since, has_substitute, close_idle).await;
         pool.leaving.send_replace(Some(Leave::at_once(until)));
         gate.release();
         let in_time = tokio::time::timeout_at(until, self.pool_task.join_all())
@@ -283,8 +232,9 @@ impl Agent {
     }
 }
 
-impl Drop for Agent {
+impl Drop for RunningAgent {
     fn drop(&mut self) {
         self.context.pool.cut.cancel();
+        self.context.serve.embedded.close();
     }
 }

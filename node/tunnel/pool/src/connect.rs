@@ -81,9 +81,8 @@ pub(super) struct FailedAttempt {
     /// If a proxy has answered, but the attempt does not accept it: the `host:port` at which it has answered. That may
     /// be a load balancer, which the caller can try again.
     pub(super) unwanted_at: Option<String>,
-    /// Whether the address is not configured, but remembered from an earlier connection. Its failure must not hide
-    /// that of a configured address.
-    is_remembered: bool,
+    /// Whether the address was tried only in case the attempt's own one fails, whose failure it must not hide.
+    is_secondary: bool,
 }
 
 impl FailedAttempt {
@@ -94,7 +93,7 @@ impl FailedAttempt {
             message,
             cause,
             unwanted_at: None,
-            is_remembered: false,
+            is_secondary: false,
         }
     }
 
@@ -122,6 +121,15 @@ impl FailedAttempt {
     fn closed(connector: &Connector<'_>, error: ConnectionError) -> Self {
         let remote = &connector.remote;
         let reason = CloseReason::of(&error);
+        // Both certificates were valid, and the proxy has given its reason.
+        if reason == CloseReason::Peer(Some(CloseCode::Untrusted))
+            && let ConnectionError::ApplicationClosed(close) = &error
+        {
+            let why = String::from_utf8_lossy(&close.reason);
+            let message = format!("{remote} refuses this node: {why}");
+            return Self::new(ConnectErrorKind::Untrusted, message);
+        }
+
         let mut failed = Self::at(connector, &connector.classify(error));
         if reason == REFUSED_BY_CLOCK {
             failed.cause = format!("{remote}: its certificate is not valid by this host's clock");
@@ -173,7 +181,10 @@ async fn greet_if_accepted(
     accepts: &(dyn Fn(&NodeName) -> bool + Sync),
 ) -> Result<NewProxyConnection, FailedAttempt> {
     match identity::identity(&pending.outgoing.connection) {
-        Ok(reached) if !accepts(&reached.name) => Err(pending.decline(&reached.name).await),
+        // After one proxy has reported that another process has the name, this one must not register at the next.
+        Ok(reached) if !accepts(&reached.name) || owner.has_given_up() => {
+            Err(pending.decline(&reached.name).await)
+        }
         // If the certificate has no valid identity, `greet` fails with that error.
         Ok(_) | Err(_) => pending.greet(context, owner, credentials).await,
     }
@@ -286,21 +297,21 @@ async fn attempt<'a, T, F: Future<Output = Result<T, FailedAttempt>>>(
 
     let handshake = |remote: Remote| {
         let proxy = expected(&remote);
-        let is_remembered = remote.is_remembered();
+        let is_secondary = remote.is_secondary();
         let mut connector = connector(context, config, authority, remote);
         connector.proxy = proxy;
         let until = end.min(Instant::now() + timeout);
         Box::pin(PendingProxyConnection::establish(context, connector, until)).map_err(
             move |failed| FailedAttempt {
-                is_remembered,
+                is_secondary,
                 ..failed
             },
         )
     };
 
-    // Choose the failure to report. Prefer any other address to a remembered one, because the operator can correct only
-    // the config. Then prefer an address at which an unwanted proxy has answered, because it works. The list of
-    // failures is empty only if there was no address to try.
+    // Choose the failure to report. Prefer the attempt's own address, which the warning names. Then prefer an address at
+    // which an unwanted proxy has answered, because it works. The list of failures is empty only if there was no
+    // address to try.
     let no_address =
         || FailedAttempt::new(ConnectErrorKind::Failed, "it advertises no address".into());
     connect::race_then_greet(names, handshake, finish)
@@ -308,7 +319,7 @@ async fn attempt<'a, T, F: Future<Output = Result<T, FailedAttempt>>>(
         .map_err(|errors| {
             errors
                 .into_iter()
-                .max_by_key(|failed| (!failed.is_remembered, failed.unwanted_at.is_some()))
+                .max_by_key(|failed| (!failed.is_secondary, failed.unwanted_at.is_some()))
                 .unwrap_or_else(no_address)
         })
 }

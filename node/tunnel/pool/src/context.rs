@@ -10,15 +10,17 @@ use mesh_config::AgentSpec;
 use mesh_io::clock::WallClock;
 use mesh_io::live::Live;
 use mesh_io::net::Network;
+use mesh_link::connect::ConnectErrorKind;
 use mesh_link::connect::{RememberedAddresses, Transports};
 use mesh_link::denied::Denials;
 use mesh_link::drain::DrainGate;
-use mesh_link::hooks::Hooks;
+use mesh_link::hooks::{Authorizations, Hooks};
 use mesh_link::observe::metrics::NodeMetrics;
 use mesh_link::quic::stall::StallBudget;
 use mesh_proto::name::{Cluster, NodeName};
 use mesh_quic::keys::EndpointKeys;
 use mesh_quic::random::Random;
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -89,6 +91,10 @@ pub struct PoolContext {
     pub leaving: watch::Sender<Option<Leave>>,
     /// Counts the agent's work in progress, for which a shutdown waits.
     pub gate: DrainGate,
+    /// The program's authorizer, and its decisions about the open streams.
+    pub authorizations: Arc<Authorizations>,
+    /// The kind and the text of the last failed attempt to connect, until one succeeds.
+    pub failed_attempt: Mutex<Option<(ConnectErrorKind, String)>>,
     /// The problems that the agent reports to its proxies.
     pub problems: ReportedProblems,
     /// The proxies that show that the configured addresses work: see [`crate::address_check`].
@@ -130,6 +136,8 @@ impl PoolContext {
             network: parts.network,
             random: parts.random,
             clock: parts.clock,
+            authorizations: Authorizations::new(&parts.hooks),
+            failed_attempt: Mutex::default(),
             hooks: parts.hooks,
             instance: parts.instance,
             keys: parts.keys,

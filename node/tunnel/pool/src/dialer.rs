@@ -1,6 +1,6 @@
 //! Dials from this agent to targets of other agents, through one of its proxies.
 //!
-//! Most dials arrive at an agent. A [`Dialer`] makes them in the other direction, for an embedding application and for
+//! Most dials arrive at an agent. A [`PoolDialer`] makes them in the other direction, for an embedding application and for
 //! the renewal of the agent's certificate. It tries the agent's [connections](crate::connections), the best first, and
 //! makes each attempt with [`mesh_link::dial`]. It continues with the next connection if the proxy is draining or
 //! overloaded, or if the connection is lost or falls *silent* (stops acknowledging packets) before the answer.
@@ -9,13 +9,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mesh_io::clock::whole_ms;
-use mesh_link::dial::{DIALER_DEADLINE_MAX, DialFailure, EarlyBytes, PendingDial};
+use mesh_io::net::BoxFuture;
+use mesh_link::dial::{DialFailure, EarlyBytes, PendingDial};
+use mesh_link::program::{DialError, DialSource, ProgramDial, Stream};
 use mesh_link::quic::TunnelStream;
 use mesh_proto::name::AgentRef;
 use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
 use mesh_proto::silence::LOOK_INTERVAL;
-use mesh_proto::target::{InvalidTarget, Target};
+use mesh_proto::target::Target;
 use mesh_proto::wire::Dial;
 use tokio::time::Instant;
 
@@ -23,53 +25,53 @@ use super::PoolContext;
 use super::connections::ProxyConnectionHandle;
 use crate::log_target;
 
-/// The default of [`Dialer::deadline`]. The proxy's `dial_deadline` also applies.
+/// The default limit for all attempts of a dial together. The proxy's `dial_deadline` also applies.
 const DEADLINE: Duration = Duration::from_secs(10);
 
-/// Dials the targets of another agent. Created by `Agent::dialer`.
-///
-/// A dialer has no connection of its own. Each dial uses the connections to proxies that are open at that time, and
-/// fails at once if there are none.
-#[derive(Debug, Clone)]
-pub struct Dialer {
+/// Dials the targets of another agent. Each dial uses the connections to proxies that are open at that time, and fails
+/// at once if there are none.
+#[derive(Debug)]
+pub struct PoolDialer {
     context: Arc<PoolContext>,
     agent: AgentRef,
     deadline: Duration,
 }
 
 /// An error of a dial.
-#[derive(Debug, Clone, thiserror::Error)]
-pub enum DialerError {
-    /// The target is not valid.
-    #[error(transparent)]
-    Target(#[from] InvalidTarget),
-    /// The agent is not connected to a proxy. Use `Agent::connected` to wait for a connection.
+#[derive(Debug, thiserror::Error)]
+pub enum PoolDialError {
     #[error("this agent is not connected to a proxy; retrying")]
     NotConnected,
-    /// This agent is about to leave and does not dial any more.
-    #[error("this agent is about to leave")]
-    Leaving,
-    /// The dial was refused, or the connection was lost before the answer.
     #[error(transparent)]
-    Refused(#[from] DialRefused),
+    Refused(DialError),
 }
 
-/// A refused dial. It had no effect, unless the reason is `lost` or `timeout`.
-#[derive(Debug, Clone, thiserror::Error)]
-#[error("cannot reach {target} through agent {agent}: {reason}: {message}")]
-pub struct DialRefused {
-    /// The agent that serves the target.
-    pub agent: AgentRef,
-    /// The target.
-    pub target: Target,
-    /// The reason, for programs.
-    pub reason: Reason,
-    /// The reason and the remedy, for people.
-    pub message: String,
+/// The dials of the program are counted in the metrics, and logged.
+impl DialSource for PoolContext {
+    fn dial(self: Arc<Self>, dial: ProgramDial) -> BoxFuture<'static, Result<Stream, DialError>> {
+        Box::pin(async move {
+            dial.check_own_principal()?;
+            let mut dialer = PoolDialer::new(self.clone(), dial.agent.clone());
+            dialer.deadline = dial.deadline.unwrap_or(DEADLINE);
+            let (result, error) = match dialer.connect(dial.target.clone()).await {
+                Ok(stream) => {
+                    self.metrics.own_dial("ok");
+                    return Ok(Stream::new(stream, false));
+                }
+                Err(PoolDialError::Refused(error)) => (error.reason.as_str(), error),
+                Err(error @ PoolDialError::NotConnected) => (
+                    crate::metrics::NOT_CONNECTED,
+                    dial.error(Reason::NoAgent, error),
+                ),
+            };
+            self.metrics.own_dial(result);
+            tracing::debug!(target: log_target::POOL, agent = %dial.agent, %error, "a dial of this agent failed");
+            Err(error)
+        })
+    }
 }
 
-impl Dialer {
-    #[doc(hidden)]
+impl PoolDialer {
     pub fn new(context: Arc<PoolContext>, agent: AgentRef) -> Self {
         Self {
             context,
@@ -78,47 +80,14 @@ impl Dialer {
         }
     }
 
-    /// Sets the deadline for all attempts of a dial together. The default is 10 s, and the maximum is a year.
-    #[must_use]
-    pub fn deadline(mut self, deadline: Duration) -> Self {
-        self.deadline = deadline.min(DIALER_DEADLINE_MAX);
-        self
-    }
-
-    /// Connects to `target`, in the form that the config uses: `host:port`, `unix:/path`, `service:name`. The stream
-    /// is connected when this returns. Dropping the future cancels the dial.
-    ///
-    /// # Errors
-    /// Returns a [`DialerError`] if the dial fails.
-    pub async fn dial(&self, target: &str) -> Result<TunnelStream, DialerError> {
-        self.dial_target(target.parse()?).await
-    }
-
-    /// Like [`Self::dial`], for a parsed target.
-    ///
-    /// # Errors
-    /// Returns a [`DialerError`] if the dial fails.
-    pub async fn dial_target(&self, target: Target) -> Result<TunnelStream, DialerError> {
-        let result = self.connect(target).await;
-        self.context.metrics.own_dial(match &result {
-            Ok(_) => "ok",
-            Err(DialerError::Refused(refused)) => refused.reason.as_str(),
-            Err(DialerError::Leaving) => Reason::Draining.as_str(),
-            Err(DialerError::Target(_)) => Reason::BadTarget.as_str(),
-            Err(DialerError::NotConnected) => crate::metrics::NOT_CONNECTED,
-        });
-        if let Err(error) = &result {
-            tracing::debug!(target: log_target::POOL, agent = %self.agent, %error, "a dial of this agent failed");
-        }
-        result
-    }
-
-    /// Like [`Self::dial_target`], but the result is neither counted in the metrics nor logged.
-    #[doc(hidden)]
-    pub async fn connect(&self, target: Target) -> Result<TunnelStream, DialerError> {
+    /// Connects to `target`. Dropping the future cancels the dial.
+    pub async fn connect(&self, target: Target) -> Result<TunnelStream, PoolDialError> {
         let until = Instant::now() + self.deadline;
+        let refused = |reason, message: &str| {
+            PoolDialError::Refused(DialError::new(reason, message).of(&self.agent, &target))
+        };
         if self.context.leaving.borrow().is_some() {
-            return Err(DialerError::Leaving);
+            return Err(refused(Reason::Draining, "this agent is about to leave"));
         }
 
         let mut last_failure = None;
@@ -158,13 +127,8 @@ impl Dialer {
             }
         }
 
-        let (reason, message) = last_failure.ok_or(DialerError::NotConnected)?;
-        Err(DialerError::Refused(DialRefused {
-            agent: self.agent.clone(),
-            target,
-            reason,
-            message,
-        }))
+        let (reason, message) = last_failure.ok_or(PoolDialError::NotConnected)?;
+        Err(refused(reason, &message))
     }
 
     /// Returns the best open connection that is not among those `tried`.

@@ -201,6 +201,11 @@ impl PoolState {
         self.lock().pool.spread()
     }
 
+    /// Returns the configured addresses that a new attempt tries beside its own. See [`Pool::alternatives`].
+    pub(super) fn alternatives(&self) -> Vec<String> {
+        self.lock().pool.alternatives()
+    }
+
     /// Returns the numbers of current and wanted connections.
     pub fn counts(&self) -> Counts {
         self.lock().pool.counts(self.now())

@@ -190,6 +190,11 @@ async fn connect_and_serve(
                 .into_iter()
                 .map(|address| (address, AddressUse::Remembered)),
         );
+        // Only in the first attempt: an agent that is refused must not burden several proxies with each repetition.
+        if context.failed_attempt.lock().is_none() {
+            let alternatives = context.state.alternatives().into_iter();
+            addresses.extend(alternatives.map(|address| (address, AddressUse::Alternative)));
+        }
     }
     tracing::trace!(target: log_target::POOL, cluster = %context.cluster, address, ?addresses, "chose the addresses of an attempt");
 
@@ -223,6 +228,8 @@ async fn connect_and_serve(
         Ok(connected) => match lease.connected(&connected.hello) {
             Verdict::Keep => {
                 announce(&context, &connected);
+                // A replacement of this connection selects among the other configured addresses itself.
+                addresses.retain(|(_, usage)| *usage != AddressUse::Alternative);
                 let span = tracing::info_span!(target: log_target::POOL, "conn", proxy = %connected.hello.name);
                 proxy_connection::run(&context, &owner, connected, lease, &address, addresses)
                     .instrument(span)
@@ -255,6 +262,7 @@ async fn connect_and_serve(
             let pool = &context.state;
             let cluster = &context.cluster;
             let error = failed.message;
+            *context.failed_attempt.lock() = Some((failed.kind, error.clone()));
             if pool.record_failure(&address, FailureKind::Connect, failed.cause, &error) {
                 let is_timeout_at_advertised =
                     proxy.is_some() && failed.kind == ConnectErrorKind::Timeout;
@@ -277,6 +285,7 @@ fn announce(context: &PoolContext, connected: &NewProxyConnection) {
     let connection = &connected.outgoing.connection;
     let remote = connection.remote_address();
     context.metrics.connect(ConnectResult::Ok);
+    *context.failed_attempt.lock() = None;
     tracing::info!(
         target: log_target::POOL,
         cluster = %hello.cluster, proxy = %hello.name, group = %hello.group, generation = %hello.generation,

@@ -10,7 +10,7 @@
 //! | `member_state.rs` | what the states and generations of proxies mean |
 //! | `rate.rs` | a rate limiter |
 //! | `source.rs` | groups addresses into clients |
-//! | `spread.rs` | spreads reconnects over time |
+//! | `spread.rs` | spreads the reconnects, moves and notifications of agents over time |
 
 pub(crate) mod disconnect;
 pub(crate) mod environment;

@@ -9,6 +9,7 @@
 //! | `agent_connection.rs` | the agents at this proxy |
 //! | `route_tables.rs` | the agents at its peers |
 //! | `absent.rs` | the agents that have disconnected, or are missing, and their file |
+//! | `presence.rs` | which agents are online, for the events of an embedding program |
 //! | `known_services.rs` | the services that each agent has announced last |
 //! | `agent_changes.rs` | the events that can change the result of a dial to an agent |
 //! | `members.rs`, `peer_links.rs` | the members of the mesh; the open connections to them |
@@ -24,6 +25,7 @@ pub(crate) mod failing_services;
 pub(crate) mod known_services;
 pub(crate) mod members;
 pub(crate) mod peer_links;
+pub(crate) mod presence;
 pub(crate) mod round_trips;
 pub(crate) mod route_tables;
 pub(crate) mod silent_agents;
@@ -41,6 +43,7 @@ use self::agent_changes::AgentChanges;
 use self::agent_connection::AgentConnections;
 use self::clones::OwnClones;
 use self::known_services::{Announcements, KnownServices};
+use self::presence::Presence;
 use self::route_tables::{RouteKind, RouteTable};
 use crate::context::lifecycle::{Lifecycle, Phase};
 use crate::context::metrics::ProxyMetrics;
@@ -73,6 +76,7 @@ pub(super) struct AgentDirectory {
     pub(super) problem_changes: Changes,
     /// The agents at this proxy whose identity several processes use.
     pub(super) clones: Arc<OwnClones>,
+    presence: Presence,
 }
 
 impl AgentDirectory {
@@ -91,6 +95,7 @@ impl AgentDirectory {
             changes: AgentChanges::new(),
             problem_changes: Changes::default(),
             clones: Arc::default(),
+            presence: Presence::default(),
         }
     }
 
@@ -131,12 +136,18 @@ impl AgentDirectory {
         // The offline agents are read before and after the others, so that one that moves between both is not missed.
         agents.extend(self.absent.disconnected());
         agents.extend(self.connections.names());
+        agents.extend(self.agents_at_peers());
+        agents.extend(self.absent.disconnected());
+        agents
+    }
+
+    fn agents_at_peers(&self) -> Vec<NodeName> {
+        let mut agents = Vec::new();
         let mut page = self.agent_routes.agents(None, ROUTES_PER_PAGE);
         while let Some(last) = page.last() {
             agents.extend(page.iter().filter_map(AgentName::node));
             page = self.agent_routes.agents(Some(last), ROUTES_PER_PAGE);
         }
-        agents.extend(self.absent.disconnected());
         agents
     }
 
@@ -187,6 +198,8 @@ impl AgentDirectory {
             self.changes.notify(&agent);
             self.lost_at_peer(&agent, owner, DisconnectCause::WithPeer, quiet);
         }
+        // The copy of the peer's routes may have been incomplete.
+        self.update_all_presence();
     }
 
     /// Records the disconnect of an agent from a peer, unless it is connected elsewhere. Nothing is recorded for the
@@ -202,6 +215,7 @@ impl AgentDirectory {
             && !self.is_connected(agent)
         {
             self.absent.lost(name, peer, cause, quiet);
+            self.update_presence(agent);
         }
     }
 

@@ -58,7 +58,7 @@ pub use crate::router::stream::Stream;
 pub use crate::router::stream::open::{OpenStream, client_name};
 pub use crate::router::{
     Attempt, Attempts, DialEntry, DialRequest, DialVersion, EdgeDialer, FailedDial, LoadGuard,
-    Readmission, Refusal, StreamRoute, StreamWaits,
+    Readmission, StreamRoute, StreamWaits,
 };
 pub use crate::site_certificates::{
     CertificateState, SiteCertificates, tls_with_expiry, tls_without_expiry,

@@ -17,7 +17,7 @@ pub(crate) mod admission;
 mod applicants;
 pub(crate) mod websocket;
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -38,11 +38,15 @@ use crate::directory::AgentDirectory;
 /// The ALPN protocols that a proxy's endpoint accepts.
 const ALPNS: [&[u8]; 3] = [ALPN_AGENT, ALPN_PEER, ALPN_USER];
 
+/// The placeholder for the address of a proxy without a UDP port. It is a wildcard, so the proxy does not advertise it.
+const NO_UDP_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
+
 /// The delay after a failed accept of a TCP connection, on the WebSocket listener or an ingress. The usual cause is a
 /// lack of file descriptors, so an immediate retry would fail too.
 pub(super) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// Binds an endpoint for each shard. Returns their common address and the endpoints.
+/// Binds an endpoint for each shard. Returns their common address and the endpoints, or [`NO_UDP_ADDRESS`] and none if
+/// the UDP port is turned off.
 ///
 /// By default, the WebSocket listener uses the same port number for TCP. If the system chooses the UDP port, this
 /// function therefore tries several times to get one that is free for TCP too.
@@ -54,6 +58,10 @@ pub(super) fn listen(
     shards: &[Handle],
 ) -> Result<(SocketAddr, Vec<Endpoint>), EndpointError> {
     const ATTEMPTS_MAX: usize = 16;
+    if !settings.config().transport.udp_listen {
+        return Ok((NO_UDP_ADDRESS, Vec::new()));
+    }
+
     let needs_both = settings.config().common.quic.listen.port() == 0
         && settings.config().transport.websocket_listen == WebSocketListen::SameAsQuic;
     // Tests the TCP port with a listener that is dropped at once.

@@ -37,6 +37,7 @@
 //! | `join.rs` | delays readiness until this proxy knows the agents of its peers |
 //! | `streams.rs` | the requests of a peer, one per stream |
 //! | `reads.rs` | reads reports from all peers, and serves such reads |
+//! | `commands.rs` | carries out the commands of an embedding program at all proxies |
 //! | `routes.rs` | sends and receives routes |
 //! | `epoch.rs` | handles reports of another start of this proxy |
 //!
@@ -53,6 +54,7 @@
 //! Gossip is sent in datagrams, which can be lost. A proxy therefore also sends changes of its own profile on the control
 //! stream, and the end of a connection starts a suspicion at once.
 
+pub(crate) mod commands;
 pub(crate) mod comparison;
 mod connect;
 mod connection;
@@ -83,7 +85,6 @@ pub(super) use self::maintain::peer_addresses;
 use self::reads::ReadServer;
 use self::snapshots::Snapshots;
 use crate::clients::check;
-use crate::clients::users::UserServer;
 use crate::context::environment::Environment;
 use crate::context::lifecycle::Lifecycle;
 use crate::context::settings::ProxySettings;
@@ -114,7 +115,7 @@ pub(super) struct Peers {
     pub(super) certificates: Arc<dyn SiteCertificates>,
     pub(super) router: Arc<Router>,
     pub(super) transports: Arc<Transports>,
-    pub(super) users: Arc<UserServer>,
+    pub(crate) commands: Arc<commands::Commands>,
     pub(super) reads: ReadServer,
 }
 

@@ -7,6 +7,7 @@ mod access_list;
 mod acme_retry;
 mod agents;
 mod deny;
+mod events;
 mod explain;
 mod explain_access;
 mod explain_backend;
@@ -40,6 +41,7 @@ use mesh_proto::actor::Actor;
 use mesh_proto::grant::{InvalidPattern, Permission};
 use mesh_proto::name::{AgentName, InvalidName, NodeName};
 
+pub use self::events::{Event, Events};
 pub use self::explain::ExplainQuery;
 pub use self::explain_access::AccessQuery;
 pub use self::handle::Reports;

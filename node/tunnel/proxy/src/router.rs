@@ -13,7 +13,7 @@
 //!
 //! | type | file | job |
 //! |---|---|---|
-//! | `InboundStream`, `Dialer`, `EdgeDialer` | `inbound.rs`, `dialer.rs`, `edge_dialer.rs` | bring the dials of other nodes, of an application, and of the HTTP edge |
+//! | `InboundStream`, `DialSource`, `EdgeDialer` | `inbound.rs`, `dialer.rs`, `edge_dialer.rs` | bring the dials of other nodes, of an application, and of the HTTP edge |
 //! | `Router` | this one, `ingresses.rs`, `signer.rs` | passes a dial through the parts |
 //! | `Revoker` | `revocation.rs` | checks open streams again after a reload |
 //! | `Failover` | `failover.rs` | decides when an open stream leaves a silent hop |
@@ -32,7 +32,7 @@
 
 mod access;
 mod balance;
-pub(crate) mod dialer;
+mod dialer;
 mod direct;
 mod edge_dialer;
 mod extensions;
@@ -51,8 +51,10 @@ pub(crate) mod signer;
 pub(crate) mod stream;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use mesh_config::AliasRule;
+use mesh_io::clock::whole_ms;
 use mesh_link::dial::EarlyBytes;
 use mesh_proto::name::{AgentRef, Cluster};
 use mesh_proto::refusal::Reason;
@@ -81,8 +83,9 @@ use self::record::DialRecorder;
 pub(super) use self::record::journal::{Journal, JournalEntry};
 use self::record::refusals::Refusals;
 use self::record::trace::Traces;
+use self::request::Refusal;
 pub(super) use self::request::SearchScope;
-pub use self::request::{DialEntry, DialError, DialRequest, FailedDial, Refusal};
+pub use self::request::{DialEntry, DialRequest, FailedDial};
 pub use self::revocation::Readmission;
 use self::revocation::Revoker;
 use self::search::Searcher;
@@ -153,6 +156,7 @@ impl Router {
             settings.clone(),
             lifecycle.clone(),
             directory.clone(),
+            membership.clone(),
         ));
         let recorder = Arc::new(DialRecorder::new(
             env.clone(),
@@ -339,6 +343,7 @@ impl Router {
         };
 
         let version = self.settings.access_changes.version();
+        let _held = self.access.hold(request);
         // Boxed because this future takes 4 KB, which the caller's future would otherwise hold for the life of the
         // stream.
         let (path, mut result) = Box::pin(self.route(request, scope, early)).await;
@@ -361,6 +366,7 @@ impl Router {
         scope: SearchScope,
         early: &mut EarlyBytes<'_>,
     ) -> (Path, Result<Stream, Refusal>) {
+        let started = Instant::now();
         let destination = match self.access.admit(request, scope).await {
             Ok(destination) => destination,
             Err(refusal) => {
@@ -370,15 +376,26 @@ impl Router {
         };
         tracing::trace!(target: log_target::ROUTER, trace = %request.trace.id(), agent = %request.agent, ?destination, ?scope, "admitted a dial");
 
-        // Boxed, because it is rare.
+        if self.access.is_for_own_signer(request) && request.resume().is_none() {
+            let connected = Box::pin(self.direct.connect_signer(request)).await;
+            return (Path::Local, connected);
+        }
+
         let is_restricted = request.extensions.aliases == AliasRule::Allow
             && !self.access.grants_cover_alias(request, &destination);
-        let without_alias = is_restricted.then(|| {
-            let mut restricted = Box::new(request.clone());
-            restricted.extensions.aliases = AliasRule::ForbidPort;
-            restricted
+        // Boxed, because it is rare.
+        let adjusted = (is_restricted || self.access.is_for_authorizer(request)).then(|| {
+            let mut adjusted = Box::new(request.clone());
+            if is_restricted {
+                adjusted.extensions.aliases = AliasRule::ForbidPort;
+            }
+            // The authorizer has used a part of the time. Whole milliseconds keep the texts of timeouts readable.
+            adjusted.deadline = request
+                .deadline
+                .saturating_sub(Duration::from_millis(whole_ms(started.elapsed())));
+            adjusted
         });
-        let request = without_alias.as_deref().unwrap_or(request);
+        let request = adjusted.as_deref().unwrap_or(request);
 
         // Only a target of this proxy has no name to search for.
         let Some(name) = destination.name() else {

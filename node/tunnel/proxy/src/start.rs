@@ -5,7 +5,7 @@
 //! | `tasks.rs` | spawns the tasks |
 //! | `reload.rs` | applies a new config, also during a drain |
 //! | `follow.rs` | applies the snapshots of a follower's source |
-//! | `renewal.rs` | renews the proxy's certificate |
+//! | `renewal.rs` | renews the proxy's certificate, and runs the signer of an embedding program |
 //! | `epoch.rs` | stores the epoch |
 
 mod epoch;
@@ -17,27 +17,29 @@ mod tasks;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use mesh_config::{ProxyConfig, ProxySpec, Role, RoleSpec, RoleStartError, Settings};
+use mesh_config::{ProxyConfig, ProxySpec};
+use mesh_io::changes::Changes;
 use mesh_io::clock::WallClock;
 use mesh_io::live::Live;
-use mesh_io::net::{BoxFuture, Network};
+use mesh_io::net::Network;
 use mesh_io::tasks::Tasks;
 use mesh_link::denied;
 use mesh_link::flow::NodePorts;
-use mesh_link::hooks::Hooks;
+use mesh_link::hooks::{Authorizations, Hooks, Rounds};
 use mesh_link::observe::metrics::{MetricsError, NodeMetrics, shards};
 use mesh_link::quic::endpoint::EndpointError;
 use mesh_link::quic::state_dir::{StateDir, StateError};
+use mesh_link::renewal::LocalSigner;
 use mesh_link::targets::AttemptLimits;
 use mesh_proto::wire::{Profile, ProfileError};
 use mesh_quic::keys::EndpointKeys;
 use mesh_quic::random::Random;
 use mesh_store::{Store, StoreError};
+use parking_lot::Mutex;
 use prometheus::Registry;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
-use crate::Proxy;
 use crate::clients::administer::AdminApi;
 use crate::clients::users::UserServer;
 use crate::context::environment::Environment;
@@ -58,6 +60,8 @@ use crate::listen::admission::Admission;
 use crate::listen::websocket::WebSocketServer;
 use crate::listen::{listen, server_config};
 use crate::log_target;
+use crate::node::{ProxyNode, ProxyTasks};
+use crate::peers::commands::Commands;
 use crate::peers::history::History;
 use crate::peers::reads::PeerReader;
 use crate::peers::snapshots::{self, Snapshots};
@@ -88,8 +92,8 @@ pub enum StartError {
     Metrics(#[from] MetricsError),
 }
 
-/// The parts from which a proxy is created, besides its config. `mesh-app` creates this from the public `ProxyParts`,
-/// which documents the fields, and adds the edge.
+/// The parts from which a proxy is created, besides its config. `mesh-app` creates this from the public `Parts`,
+/// which documents the fields, and adds the edge and the signer.
 #[derive(Debug)]
 pub struct ProxyAssembly {
     pub network: Arc<dyn Network>,
@@ -100,43 +104,14 @@ pub struct ProxyAssembly {
     pub store: Option<Arc<dyn Store>>,
     pub shards: Vec<Handle>,
     pub edge: CreateEdge,
+    /// Set if the embedding program holds the key of the authority.
+    pub signer: Option<Arc<dyn LocalSigner>>,
 }
 
-impl Proxy {
-    /// Starts a proxy without the metrics and admin listeners of `app::start`. All its own
-    /// listeners are bound when this returns. Pass a `ProxyParts` as `parts`.
-    ///
-    /// # Errors
-    /// If the settings are an agent's, or the proxy cannot start.
-    pub async fn from_settings(
-        settings: Settings,
-        parts: impl Into<ProxyAssembly>,
-    ) -> Result<Self, RoleStartError<StartError>> {
-        let RoleSpec::Proxy(spec) = settings.0.into_role() else {
-            return Err(RoleStartError::OtherRole(Role::Agent));
-        };
-        Self::from_spec(*spec, parts.into(), false)
-            .await
-            .map_err(RoleStartError::Start)
-    }
-
-    /// With `has_admin_api`, requests to that API wait for [`Self::set_admin_routes`].
-    ///
-    /// The future is boxed so that this crate compiles the tasks that it spawns. Otherwise each calling crate would, at
-    /// its own level of optimization.
-    #[doc(hidden)]
-    pub fn from_spec(
-        config: ProxySpec,
-        parts: ProxyAssembly,
-        has_admin_api: bool,
-    ) -> BoxFuture<'static, Result<Self, StartError>> {
-        Box::pin(Self::build(config, parts, has_admin_api))
-    }
-
-    async fn build(
+impl ProxyNode {
+    pub(crate) async fn start(
         mut config: ProxySpec,
         parts: ProxyAssembly,
-        has_admin_api: bool,
     ) -> Result<Self, StartError> {
         let mut rng = parts.random.generator();
         let mut state_dir = match &config.state_dir {
@@ -283,12 +258,20 @@ impl Proxy {
         };
         let users = Arc::default();
         let mut proxy = Self {
+            commands: Arc::new(Commands {
+                env: env.clone(),
+                settings: settings.clone(),
+                lifecycle: lifecycle.clone(),
+                directory: directory.clone(),
+                membership: membership.clone(),
+                links: links.clone(),
+            }),
             users: Arc::new(UserServer {
                 settings: settings.clone(),
                 lifecycle: lifecycle.clone(),
                 router: router.clone(),
                 node_metrics: env.node_metrics.clone(),
-                admin_api: AdminApi::new(has_admin_api),
+                admin_api: AdminApi::new(),
                 clock: env.clock.clone(),
                 is_isolated: isolation.is_isolated.subscribe(),
                 connections: Arc::clone(&users),
@@ -332,36 +315,46 @@ impl Proxy {
             quic_addr,
             keys,
             ingresses: Arc::new(ingresses.into()),
-            drain_deadline: None,
-            drain: None,
+            drain: Mutex::default(),
             agents_file,
-            endpoints,
+            endpoints: Arc::new(endpoints.into()),
             websocket: websocket.clone(),
+            tunnels: Arc::new(Tunnels::new()),
+            tasks: Mutex::new(None),
+        };
+        let mut tasks = ProxyTasks {
             connections: Tasks::new("quic listener"),
             background: Tasks::new("background work of a proxy"),
-            tunnels: Arc::new(Tunnels::new()),
-            tunnel_tasks: Tasks::new("tunnels"),
+            tunnels: Tasks::new("tunnels"),
         };
-        let acceptor = proxy.spawn_acceptors(&links, admission, &parts.shards);
+        // Before the acceptors, so that no renewal can arrive earlier.
+        if let Some(signer) = &parts.signer {
+            proxy.spawn_signer(&mut tasks.background, signer.clone());
+        }
+        let acceptor =
+            proxy.spawn_acceptors(&mut tasks.connections, &links, admission, &parts.shards);
         let peers = acceptor.peers.clone();
-        proxy
+        tasks
             .connections
             .spawn(websocket.run(acceptor, from_ingress, parts.shards.clone()));
-        proxy.spawn_monitors(links.clone(), isolation, state_path);
-        proxy.spawn_agent_records();
-        proxy.spawn_snapshots(links);
-        proxy.spawn_tunnels(&parts.shards)?;
-        proxy.spawn_mesh(peers);
-        proxy.spawn_edge();
-        proxy.spawn_renewal();
+        proxy.spawn_monitors(&mut tasks.background, links.clone(), isolation, state_path);
+        proxy.spawn_agent_records(&mut tasks.background);
+        proxy.spawn_snapshots(&mut tasks.background, links);
+        proxy.spawn_tunnels(&mut tasks, &parts.shards)?;
+        proxy.spawn_mesh(&mut tasks.background, peers);
+        proxy.spawn_edge(&mut tasks.background);
+        proxy.spawn_renewal(&mut tasks.background);
+        proxy.spawn_program_tasks(&mut tasks.background);
         if let Some(state_dir) = state_dir {
-            let (starts, cut) = (proxy.starts(), proxy.lifecycle.cut.clone());
+            let starts = proxy.membership.starts();
+            let cut = proxy.lifecycle.cut.clone();
             let store = epoch::store_changes(state_dir, starts, state_problem, cut);
-            proxy.background.spawn(store);
+            tasks.background.spawn(store);
         }
+        *proxy.tasks.get_mut() = Some(tasks);
         tracing::info!(
             target: log_target::PROXY,
-            proxy = %proxy.name(), cluster = %proxy.cluster(),
+            proxy = %proxy.settings.name, cluster = %proxy.settings.cluster,
             group = %config.group, generation = %config.generation, epoch,
             quic = %quic_addr, shards = parts.shards.len(), "proxy started"
         );
@@ -380,6 +373,9 @@ fn environment(config: &ProxyConfig, parts: &ProxyAssembly) -> Result<Environmen
         random: parts.random.clone(),
         attempts: AttemptLimits::default(),
         hooks: parts.hooks.clone(),
+        authorizations: Authorizations::new(&parts.hooks),
+        rounds: Rounds::default(),
+        admission_changes: Changes::default(),
         metrics: Arc::new(ProxyMetrics::new(&parts.registry, &config.common.quic)?),
         node_metrics,
     })

@@ -6,6 +6,7 @@ use std::sync::Weak;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use mesh_io::net::delegate;
 use mesh_link::connect::FrameStream;
 use mesh_link::dial::DialFailure;
 use mesh_link::quic::{RecvStream, SendStream, frames, identity};
@@ -83,19 +84,5 @@ impl AsyncRead for AdminStream {
 }
 
 impl AsyncWrite for AdminStream {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        AsyncWrite::poll_write(Pin::new(&mut self.send), cx, bytes)
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        AsyncWrite::poll_flush(Pin::new(&mut self.send), cx)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        AsyncWrite::poll_shutdown(Pin::new(&mut self.send), cx)
-    }
+    delegate!(send: writes, poll_flush, poll_shutdown);
 }

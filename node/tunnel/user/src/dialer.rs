@@ -4,8 +4,12 @@ use std::fmt;
 use std::sync::{Arc, Weak};
 
 use certs::Credentials;
+use mesh_io::net::BoxFuture;
+use mesh_io::tasks::or_pending;
 use mesh_link::dial::EarlyBytes;
 use mesh_link::flow::{self, FlowEnd, FlowPorts};
+use mesh_link::program::{self, DialSource, ProgramDial};
+use mesh_proto::refusal::Reason;
 use mesh_proto::target::IpProtocol;
 
 use super::administer::{self, AdminStream};
@@ -23,7 +27,49 @@ impl fmt::Debug for UserDialer {
     }
 }
 
+impl DialSource for ClientContext {
+    fn dial(
+        self: Arc<Self>,
+        dial: ProgramDial,
+    ) -> BoxFuture<'static, Result<program::Stream, program::DialError>> {
+        Box::pin(async move {
+            dial.check_own_principal()?;
+            let request = Request {
+                agent: dial.agent.clone(),
+                target: dial.target.clone(),
+            };
+            let dialer = UserDialer(self);
+            let dialled = tokio::select! {
+                biased;
+                dialled = dialer.dial(&request, None) => dialled,
+                () = or_pending(dial.deadline.map(tokio::time::sleep)) => {
+                    return Err(dial.error(Reason::Timeout, "the dial has passed its deadline"));
+                }
+            };
+            let stream = dialled.map_err(|error| {
+                let reason = match &error {
+                    DialError::Refused { reason, .. } => *reason,
+                    DialError::Lost { .. } | DialError::Local(_) => Reason::Lost,
+                    DialError::Ended(Some(_)) => Reason::NotAllowed,
+                    DialError::NoProxy { .. } | DialError::Ended(None) => Reason::NoAgent,
+                };
+                dial.error(reason, error)
+            })?;
+            Ok(program::Stream::new(stream, false))
+        })
+    }
+}
+
 impl UserDialer {
+    /// Returns a dialer for the targets of `agent`. Without a deadline of its own, a dial waits at most
+    /// [`UserConfig::wait_max`](super::UserConfig::wait_max) for a proxy.
+    ///
+    /// # Errors
+    /// If `agent` is not a valid name.
+    pub fn to(&self, agent: &str) -> Result<program::Dialer, program::DialError> {
+        program::Dialer::new(self.0.clone(), agent)
+    }
+
     /// Connects a stream to a target of an agent. Waits at most [`UserConfig::wait_max`](super::UserConfig::wait_max) for a proxy.
     ///
     /// If `socket` is set, up to 16 KiB are read from it and sent before the answer arrives. They are sent again if
@@ -31,6 +77,7 @@ impl UserDialer {
     ///
     /// # Errors
     /// Returns a [`DialError`] if the dial fails.
+    #[doc(hidden)]
     pub async fn dial(
         &self,
         request: &Request,

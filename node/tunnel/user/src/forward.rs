@@ -1,6 +1,7 @@
 //! Forwards local ports to targets of agents.
 
 mod bind;
+#[cfg(feature = "socks")]
 pub mod socks;
 mod start;
 mod udp;
@@ -13,7 +14,6 @@ use std::time::Duration;
 use mesh_io::net::{BoxFuture, Listener, Socket};
 use mesh_io::tasks::Tasks;
 use mesh_io::throttle::Throttle;
-use mesh_link::gateway;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
@@ -32,6 +32,9 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(200);
 
 /// The longest wait for tasks after their connections were cut.
 const CUT_GRACE: Duration = Duration::from_secs(1);
+
+/// The remote side in reports, where it is not known yet.
+const ANY_TARGET: &str = "any target";
 
 /// A listener and its address.
 type BoundListener = (Box<dyn Listener>, Local);
@@ -170,8 +173,9 @@ struct Forward {
 
 enum ForwardRemote {
     One(Request),
-    /// Each client names its target.
-    Any(Arc<socks::SocksPort>),
+    /// Each client names its target, and the relay reports the refusals itself.
+    #[cfg_attr(not(feature = "socks"), expect(dead_code))]
+    Any(ConnectionRelay),
 }
 
 impl Forward {
@@ -234,12 +238,10 @@ impl Forward {
 
     async fn serve(&self, socket: Box<dyn Socket>, permit: OwnedSemaphorePermit) {
         let served = match (&self.remote, &self.context.relay) {
-            (ForwardRemote::One(_), Some(relay)) => relay(socket).await,
-            (ForwardRemote::One(request), None) => self.copy(socket, request).await,
-            (ForwardRemote::Any(port), _) => {
-                Box::pin(gateway::serve(socket, port, self.context.stop.cancelled())).await;
-                Ok(())
+            (ForwardRemote::One(_), Some(relay)) | (ForwardRemote::Any(relay), _) => {
+                relay(socket).await
             }
+            (ForwardRemote::One(request), None) => self.copy(socket, request).await,
         };
         match served {
             Ok(()) => {}
@@ -271,7 +273,7 @@ impl Forward {
         if let Some(untold) = count {
             let remote = match &self.remote {
                 ForwardRemote::One(request) => format!("{}/{}", request.agent, request.target),
-                ForwardRemote::Any(_) => socks::ANY_TARGET.to_owned(),
+                ForwardRemote::Any(_) => ANY_TARGET.to_owned(),
             };
             self.context.dialer.report(&Event::Refused {
                 local: self.local.clone(),

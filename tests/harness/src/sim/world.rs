@@ -12,13 +12,12 @@ use std::sync::Arc;
 use anyhow::Context as _;
 use certs::Kind;
 use futures_util::future::LocalBoxFuture;
-use node::app::{self, Bound, Parts, Runtimes};
+use node::app::{self, Bound, Parts};
 use node::clock::WallClock;
 use node::config::{AgentConfig, NodeConfig, ProxyConfig, Settings};
 use node::hooks::Hooks;
 use node::random::Random;
 use node::store::Store;
-use prometheus::process_collector::ProcessCollector;
 use tempfile::TempDir;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -307,14 +306,12 @@ impl World {
         let node = &mut self.nodes[id.index];
         node.starts += 1;
         Parts {
-            runtimes: Runtimes::current(),
             network,
             random: Random::seeded(mix(mix(self.seed ^ id.index as u64) ^ node.starts)),
             clock: WallClock::of(node.clock.clone()),
             hooks: node.hooks.clone(),
             store: node.store.clone(),
-            log: None,
-            config_text: String::new(),
+            ..Parts::current()
         }
     }
 
@@ -323,11 +320,6 @@ impl World {
         let node = &mut self.nodes[id.index];
         let bound = Box::pin(app::start(node.settings.clone(), parts)).await;
         let bound = bound.with_context(|| format!("cannot start {}", node.name))?;
-        // These metrics are those of the test process. Reading /proc for each node would be the slowest part of
-        // gathering its metrics.
-        bound
-            .registry()
-            .unregister(Box::new(ProcessCollector::for_self()))?;
         node.bound = Some(bound);
         Ok(())
     }
@@ -365,7 +357,8 @@ impl World {
     /// If the node is not running.
     pub fn leave(&mut self, node: NodeId) -> Result<impl Future<Output = u64> + Send + use<>> {
         let bound = self.nodes[node.index].bound.take();
-        Ok(bound.context("the node is not running")?.shutdown())
+        let bound = bound.context("the node is not running")?;
+        Ok(async move { bound.shutdown().await })
     }
 
     /// Returns the config for the next restart or reload of a node.
@@ -403,7 +396,8 @@ impl World {
         let node = &mut self.nodes[node.index];
         let settings = node.settings.clone();
         let bound = node.bound.as_mut().context("the node is not running")?;
-        bound.apply(settings)?;
+        // As the binary does, which reads its files anew for each reload.
+        bound.reload_handle().apply(settings)?;
         Ok(())
     }
 

@@ -130,7 +130,7 @@ impl<'w> Hosts<'w> {
     pub(super) fn reload(&self, index: usize) -> Result {
         let node = self.world.bound(self.proxies[index])?.reload_handle();
         let loaded = resolve(&self.sources(index));
-        let files = AuthFiles::read(node.auth_files(), &loaded, &[]);
+        let files = AuthFiles::read(node.auth_files(), loaded.as_ref().err(), &[]);
         let applied = loaded
             .map_err(|errors| node.reject(errors))
             .and_then(|it| node.apply(it.settings));

@@ -1,14 +1,14 @@
 //! The types of `GET /api/v1/mesh/access-list`.
 
 use serde::{Deserialize, Serialize};
-use utoipa::{IntoParams, ToSchema};
 
 use super::Coverage;
 
 /// The query of `GET /api/v1/mesh/access-list`. A row must match all parameters.
-#[derive(Debug, Clone, Default, Serialize, Deserialize, IntoParams)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams))]
 #[serde(deny_unknown_fields)]
-#[into_params(parameter_in = Query)]
+#[cfg_attr(feature = "openapi", into_params(parameter_in = Query))]
 pub struct AccessListQuery {
     /// A principal, a group or a pattern as in grants; a user with groups, as in `user:bob,group:ops`; or `anyone`.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -22,7 +22,8 @@ pub struct AccessListQuery {
 }
 
 /// Who can reach what, by the running configs of all proxies: `GET /api/v1/mesh/access-list`
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct AccessList {
     /// First the rows in which proxies differ; then sites, ports, other ingresses and certificates.
     pub rows: Vec<AccessRow>,
@@ -37,7 +38,8 @@ pub struct AccessList {
 }
 
 /// A permitted way to a target, with its rules and its proxies.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct AccessRow {
     /// Who reaches what.
     #[serde(flatten)]
@@ -51,7 +53,8 @@ pub struct AccessRow {
 }
 
 /// A way from some clients to a target. It has nothing that is specific to the host of a proxy.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct AccessPath {
     /// The kind of `via`.
     pub kind: EntranceKind,
@@ -69,9 +72,8 @@ pub struct AccessPath {
 }
 
 /// How a client arrives at a proxy.
-#[derive(
-    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, ToSchema,
-)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum EntranceKind {
     /// At a site.
@@ -85,7 +87,8 @@ pub enum EntranceKind {
 }
 
 /// A rule that permits a row.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct AccessRule {
     /// `grant`, `default`, `trust`, `redirect`, or `sso` for an entry of a site's `auth.sso`.
     pub kind: String,
@@ -98,7 +101,8 @@ pub struct AccessRule {
 }
 
 /// Something that the rows do not show.
-#[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct AccessNote {
     /// The subject, such as `groups` or `denied`. Later versions may add kinds.
     pub kind: String,

@@ -1,10 +1,10 @@
 //! The types of `/api/v1/acme`.
 
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 /// The body of `POST /api/v1/acme/retry`.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct AcmeRetryRequest {
     /// The names of sites. Without any, all sites whose certificate this proxy lacks or could not renew.
@@ -13,7 +13,8 @@ pub struct AcmeRetryRequest {
 }
 
 /// The response to `POST /api/v1/acme/retry`.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct AcmeRetry {
     /// The name of the proxy.
     pub proxy: String,
@@ -22,7 +23,8 @@ pub struct AcmeRetry {
 }
 
 /// The result of a retry for one site.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct AcmeOrder {
     /// The name of the site.
     pub site: String,
@@ -32,7 +34,8 @@ pub struct AcmeOrder {
 }
 
 /// The state of an order after a retry.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(tag = "state", rename_all = "snake_case")]
 pub enum AcmeOrderState {
     /// The site has a certificate that is not due for renewal.

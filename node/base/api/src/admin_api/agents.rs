@@ -1,15 +1,15 @@
 //! The types of `/api/v1/agents` and `/api/v1/services`.
 
 use serde::{Deserialize, Serialize};
-use utoipa::{IntoParams, ToSchema};
 
 use super::fields::built_from;
 use super::{Expiry, RouteEntry};
 
 /// The query of `GET /api/v1/agents`.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams))]
 #[serde(deny_unknown_fields)]
-#[into_params(parameter_in = Query)]
+#[cfg_attr(feature = "openapi", into_params(parameter_in = Query))]
 pub struct AgentsQuery {
     /// Only agents whose names match this pattern, such as `db-*`. One star matches any text.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -28,7 +28,8 @@ pub struct AgentsQuery {
 built_from! {
     AgentsFields;
     /// The agents of the cluster that a proxy knows, connected or not: `GET /api/v1/agents`
-    #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+    #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+    #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
     #[non_exhaustive]
     pub struct Agents {
         /// Sorted by name.
@@ -39,7 +40,8 @@ built_from! {
 }
 
 /// The state of an agent.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[cfg_attr(feature = "clap", derive(clap::ValueEnum))]
 #[serde(rename_all = "snake_case")]
 pub enum AgentState {
@@ -56,7 +58,8 @@ pub enum AgentState {
 built_from! {
     AgentFields;
     /// An agent of the cluster.
-    #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+    #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+    #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
     #[non_exhaustive]
     pub struct Agent {
         /// The agent's name.
@@ -95,7 +98,8 @@ built_from! {
 }
 
 /// A service that an agent offers.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ServiceReport {
     /// Users dial it as `service:<name>`.
     pub name: String,
@@ -104,7 +108,8 @@ pub struct ServiceReport {
 }
 
 /// How the last connection of an agent ended.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct AgentEnd {
     /// The time since then.
     pub ago_seconds: f64,
@@ -125,7 +130,8 @@ pub struct AgentEnd {
 }
 
 /// The body of `POST /api/v1/agents/<agent>/kick`
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct KickRequest {
     /// The reason, for the logs of the proxy and of the agent.
@@ -133,7 +139,8 @@ pub struct KickRequest {
 }
 
 /// The response to `POST /api/v1/agents/<agent>/kick`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Kicked {
     /// The name of the agent.
     pub agent: String,
@@ -144,9 +151,10 @@ pub struct Kicked {
 }
 
 /// The query of `GET /api/v1/services`.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams))]
 #[serde(deny_unknown_fields)]
-#[into_params(parameter_in = Query)]
+#[cfg_attr(feature = "openapi", into_params(parameter_in = Query))]
 pub struct ServicesQuery {
     /// Only the service of this name.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -157,15 +165,17 @@ pub struct ServicesQuery {
 }
 
 /// The services of the agents that are connected to the queried proxy: `GET /api/v1/services`
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Services {
     /// Sorted by name.
     pub services: Vec<ServiceSummary>,
 }
 
 /// The services of the agents that are connected to the queried proxy, and their health: `GET /api/v1/services`
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
-#[schema(as = Services)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", schema(as = Services))]
 pub struct CheckedServices {
     /// Sorted by name.
     pub services: Vec<ServiceSummary>,
@@ -175,8 +185,9 @@ pub struct CheckedServices {
 }
 
 /// A service, and the agents that offer it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[schema(as = Offer)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", schema(as = Offer))]
 pub struct ServiceSummary {
     /// Users dial it as `service:<name>`.
     pub name: String,

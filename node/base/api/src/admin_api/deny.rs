@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use mesh_proto::name::NodeName;
 use serde::{Deserialize, Serialize};
-use utoipa::{IntoParams, ToSchema};
 
 /// `GET /api/v1/deny`: which proxies have this node's deny list.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct DenyScope {
     /// The name of this node.
     pub node: String,
@@ -24,7 +24,8 @@ pub struct DenyScope {
 }
 
 /// Whether a proxy has the deny list of the one that reports.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum DenyDelivery {
     /// It enforces the same list, and has saved it.
@@ -40,7 +41,8 @@ pub enum DenyDelivery {
 }
 
 /// `POST /api/v1/deny/list`
-#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct DenyChanges {
     /// Lines in the syntax of `tls.deny`, without comments.
     #[serde(default)]
@@ -51,7 +53,8 @@ pub struct DenyChanges {
 }
 
 /// `GET /api/v1/deny/list`
-#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ListedDenials {
     /// The cluster to which the list belongs.
     pub cluster: String,
@@ -62,8 +65,9 @@ pub struct ListedDenials {
 }
 
 /// The query of `GET /api/v1/deny/list`.
-#[derive(Debug, Serialize, Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams))]
+#[cfg_attr(feature = "openapi", into_params(parameter_in = Query))]
 #[serde(deny_unknown_fields)]
 pub struct DenyListQuery {
     /// Leaves out the unsigned denials.
@@ -72,7 +76,8 @@ pub struct DenyListQuery {
 }
 
 /// A denial in the cluster's list.
-#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ListedDenial {
     /// A line in the syntax of `tls.deny`.
     pub entry: String,
@@ -85,7 +90,8 @@ pub struct ListedDenial {
 }
 
 /// `POST /api/v1/deny`
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct DenyRequest {
     /// A line of the file, without a comment.
     pub entry: String,
@@ -95,9 +101,10 @@ pub struct DenyRequest {
 }
 
 /// The query of `GET /api/v1/deny/matches`.
-#[derive(Debug, Serialize, Deserialize, IntoParams)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams))]
 #[serde(deny_unknown_fields)]
-#[into_params(parameter_in = Query)]
+#[cfg_attr(feature = "openapi", into_params(parameter_in = Query))]
 pub struct DenyQuery {
     /// A line of the file, without a comment.
     pub entry: String,
@@ -107,7 +114,8 @@ pub struct DenyQuery {
 }
 
 /// `GET /api/v1/deny/matches`: what an entry matches at one node.
-#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct DenyMatches {
     /// The agents, users and proxies with a QUIC connection, as in `agent:a1`. At most 1,000.
     pub connected: BTreeSet<String>,
@@ -128,19 +136,21 @@ pub struct DenyMatches {
 }
 
 /// The query of `GET /api/v1/person`, and the request that the proxy sends to the signer for it.
-#[derive(Debug, Serialize, Deserialize, IntoParams)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams))]
 #[serde(deny_unknown_fields)]
-#[into_params(parameter_in = Query)]
+#[cfg_attr(feature = "openapi", into_params(parameter_in = Query))]
 pub struct PersonQuery {
     /// An email address.
     pub address: String,
 }
 
 /// `GET /api/v1/person`
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Person {
     /// The name of the user that single sign-on derives from the address.
-    #[schema(value_type = String)]
+    #[cfg_attr(feature = "openapi", schema(value_type = String))]
     pub name: NodeName,
 }
 

@@ -3,10 +3,10 @@
 use mesh_proto::labels;
 use mesh_proto::remedy::Remedy;
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 /// The body of `POST /api/v1/explain`
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct ExplainRequest {
     /// The agent as users write it: `<agent>`, `<agent>.<cluster>` or `<cluster>`; or `service:<name>` for an
@@ -23,7 +23,8 @@ pub struct ExplainRequest {
 }
 
 /// The steps of a dial, and their results.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Explanation {
     /// The agent.
     pub agent: String,
@@ -42,7 +43,8 @@ pub struct Explanation {
 }
 
 /// The answer of `POST /api/v1/explain`
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct DetailedExplanation {
     /// The steps of the dial.
     #[serde(flatten)]
@@ -53,7 +55,8 @@ pub struct DetailedExplanation {
 }
 
 /// The remedy of a step as data.
-#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct StepFacts {
     /// The position of the step in `steps`, from 0.
     pub step: usize,
@@ -66,7 +69,8 @@ pub struct StepFacts {
 }
 
 /// The body of `POST /api/v1/access`
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct AccessRequest {
     /// The agent as users write it: `<agent>`, `<agent>.<cluster>` or `<cluster>`.
@@ -81,7 +85,8 @@ pub struct AccessRequest {
 }
 
 /// The decision of a proxy about a dial, and its reasons.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct AccessDecision {
     /// The agent.
     pub agent: String,
@@ -98,7 +103,8 @@ pub struct AccessDecision {
 }
 
 /// A step of a dial.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Step {
     /// `proxy`, `site`, `ingress`, `login` (at a site with `auth.sso`), `agent` (the choice among several),
     /// `name`, `service`, `grant`, `peers`, `route`, `session` (a connection of the agent to the
@@ -111,7 +117,7 @@ pub struct Step {
     pub found: String,
     /// What to do, if there is a problem.
     #[serde(skip_serializing_if = "Option::is_none", default)]
-    #[schema(value_type = Option<String>)]
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<String>))]
     pub remedy: Option<Remedy>,
     /// For a connection, its round-trip time; for the target, the duration of the dial; for `time`, the mean time of a request.
     #[serde(skip_serializing_if = "Option::is_none", default)]
@@ -120,7 +126,8 @@ pub struct Step {
 
 labels! {
     /// The result of a step.
-    #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+    #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
     #[serde(rename_all = "snake_case")]
     pub enum StepState {
         /// No problem.

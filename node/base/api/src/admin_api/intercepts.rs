@@ -1,14 +1,14 @@
 //! The intercepts of developer sessions at an agent.
 
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use super::fields::built_from;
 
 built_from! {
     InterceptReportFields;
     /// An intercept, or an exposed port. It never contains the flag of the session.
-    #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+    #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+    #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
     #[non_exhaustive]
     pub struct InterceptReport {
         /// The id for `DELETE /api/v1/intercepts/{id}`.
@@ -38,7 +38,8 @@ built_from! {
 built_from! {
     InterceptActivityFields;
     /// The state and the counters of an intercept.
-    #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+    #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+    #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
     #[non_exhaustive]
     pub struct InterceptActivity {
         /// `active`; `unresponsive` after a missed answer; `reserved` without a connection.

@@ -2,23 +2,23 @@
 
 use mesh_proto::remedy::Remedy;
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use super::ProblemKind;
 
 /// A problem that an operator should know about.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(from = "ProblemJson", into = "ProblemJson")]
 #[non_exhaustive]
 pub struct Problem {
     /// The kind of the problem, which is also the label of `mesh_problems`. Later versions add kinds.
     #[serde(default)]
-    #[schema(value_type = String)]
+    #[cfg_attr(feature = "openapi", schema(value_type = String))]
     pub kind: ProblemKind,
     /// The description of the problem.
     pub what: String,
     /// What to do.
-    #[schema(value_type = String)]
+    #[cfg_attr(feature = "openapi", schema(value_type = String))]
     pub remedy: Remedy,
     /// The name of a kind that a later version has added.
     #[serde(skip)]

@@ -5,14 +5,14 @@
 
 use mesh_proto::labels;
 use serde::Serialize;
-use utoipa::ToSchema;
 
 /// Declares [`ProblemKind`]. The doc comment of an entry is its meaning in the manual.
 macro_rules! kinds {
     ($($(#[doc = $meaning:literal])+ $variant:ident = $name:literal, $reporter:ident;)+) => {
         labels! {
             /// A kind of problem. Later versions add kinds.
-            #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, ToSchema)]
+            #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
+            #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
             #[serde(rename_all = "snake_case")]
             #[non_exhaustive]
             pub enum ProblemKind {

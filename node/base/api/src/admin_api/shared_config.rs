@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 /// `GET /api/v1/shared-config`
-#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct SharedConfig {
     /// The proxy that this one follows, or this one if it is a source.
     pub source: Option<String>,
@@ -25,7 +25,8 @@ pub struct SharedConfig {
 }
 
 /// A proxy that follows the queried one.
-#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Follower {
     /// The proxy's name.
     pub name: String,
@@ -40,7 +41,8 @@ pub struct Follower {
 }
 
 /// What a follower has done with the last snapshot.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum FollowerState {
     /// The snapshot is in force there.
@@ -56,7 +58,8 @@ pub enum FollowerState {
 }
 
 /// The body of `POST /api/v1/shared-config/fetch`.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct FetchSharedConfig {
     /// The follower whose copy is fetched.
@@ -64,7 +67,8 @@ pub struct FetchSharedConfig {
 }
 
 /// The body of `POST /api/v1/shared-config/keep`.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct KeepSharedConfig {
     /// The digest that the files in force must have.

@@ -1,14 +1,14 @@
 //! The types of `GET /api/v1/sites`.
 
 use serde::{Deserialize, Serialize};
-use utoipa::{IntoParams, ToSchema};
 
 use super::Expiry;
 
 /// The query of `GET /api/v1/sites`.
-#[derive(Debug, Default, Serialize, Deserialize, IntoParams)]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams))]
 #[serde(deny_unknown_fields)]
-#[into_params(parameter_in = Query)]
+#[cfg_attr(feature = "openapi", into_params(parameter_in = Query))]
 pub struct SitesQuery {
     /// A host name selects the sites that serve it, which may have a wildcard. `5432`, `tcp:5432` and `udp:53` select
     /// the ingresses that have this port.
@@ -17,7 +17,8 @@ pub struct SitesQuery {
 }
 
 /// What the running config of a proxy publishes: `GET /api/v1/sites`
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct SiteList {
     /// The name of the proxy.
     pub proxy: String,
@@ -28,7 +29,8 @@ pub struct SiteList {
 }
 
 /// A site or a port.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct SiteEntry {
     /// The host name of a site, or the address of a port, as in `0.0.0.0:5432` and `udp:0.0.0.0:5000-5009`.
     pub name: String,
@@ -71,7 +73,8 @@ pub struct SiteEntry {
 }
 
 /// Why an agent cannot serve a site or a port, although it offers the service.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct SiteMistake {
     /// What does not fit.
     pub what: String,
@@ -80,7 +83,8 @@ pub struct SiteMistake {
 }
 
 /// Whether a site or a port works. The faults are first, from the worst.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum SiteState {
     /// It has no healthy agent.
@@ -109,7 +113,8 @@ impl SiteState {
 }
 
 /// Which clients a proxy admits to a site or a port, through all its ingresses.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct SiteAccess {
     /// That of the ingress that admits the most clients.
     pub level: AccessLevel,
@@ -124,7 +129,8 @@ pub struct SiteAccess {
 }
 
 /// How far a site or a port is exposed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum AccessLevel {
     /// Every client that reaches the proxy is admitted.
@@ -138,7 +144,8 @@ pub enum AccessLevel {
 }
 
 /// A condition that the clients of a site or a port must meet.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum Protection {
     /// A token or a password of `auth.tokens_file`.
@@ -156,7 +163,8 @@ pub enum Protection {
 }
 
 /// The certificate that the clients of a site or a port receive.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct SiteTls {
     /// Whether it can be used.
     pub state: SiteTlsState,
@@ -178,7 +186,8 @@ pub struct SiteTls {
 }
 
 /// The state of the certificate of a site or a port. The worst one is first.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum SiteTlsState {
     /// No certificate covers the name, and the proxy orders none.

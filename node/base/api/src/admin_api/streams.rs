@@ -1,12 +1,12 @@
 //! The types of `GET /api/v1/streams`.
 
 use serde::{Deserialize, Serialize};
-use utoipa::{IntoParams, ToSchema};
 
 /// The query of `GET /api/v1/streams`.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams))]
 #[serde(deny_unknown_fields)]
-#[into_params(parameter_in = Query)]
+#[cfg_attr(feature = "openapi", into_params(parameter_in = Query))]
 pub struct StreamsQuery {
     /// Only streams to agents whose names match this pattern. One star matches any text.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -26,7 +26,8 @@ pub struct StreamsQuery {
 }
 
 /// The order of streams.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[cfg_attr(feature = "clap", derive(clap::ValueEnum))]
 #[serde(rename_all = "snake_case")]
 pub enum StreamOrder {
@@ -40,7 +41,8 @@ pub enum StreamOrder {
 }
 
 /// The streams that are open at a proxy: `GET /api/v1/streams`
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Streams {
     /// The number of all open streams.
     pub open: usize,
@@ -51,7 +53,8 @@ pub struct Streams {
 }
 
 /// An open stream of a dial.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct StreamReport {
     /// The number of the stream, which increases with each stream of the proxy.
     pub id: u64,

@@ -1,15 +1,15 @@
 //! The types of `GET /api/v1/traffic`.
 
 use serde::{Deserialize, Serialize};
-use utoipa::{IntoParams, ToSchema};
 
 /// The query of `GET /api/v1/traffic`.
-#[derive(Debug, Serialize, Deserialize, IntoParams)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams))]
 #[serde(deny_unknown_fields)]
-#[into_params(parameter_in = Query)]
+#[cfg_attr(feature = "openapi", into_params(parameter_in = Query))]
 pub struct TrafficQuery {
     /// What the traffic is added up by.
-    #[param(inline)]
+    #[cfg_attr(feature = "openapi", param(inline))]
     pub by: TrafficGroup,
     /// The maximum number of rows, up to 100,000; by default, 100.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -17,7 +17,8 @@ pub struct TrafficQuery {
 }
 
 /// What traffic is added up by.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[cfg_attr(feature = "clap", derive(clap::ValueEnum))]
 #[serde(rename_all = "snake_case")]
 pub enum TrafficGroup {
@@ -34,7 +35,8 @@ pub enum TrafficGroup {
 }
 
 /// The traffic of a proxy since its start: `GET /api/v1/traffic`
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct TrafficTable {
     /// The number of all rows. The list may be shorter, because it has a limit.
     pub count: usize,
@@ -43,7 +45,8 @@ pub struct TrafficTable {
 }
 
 /// The traffic of one agent, site, ingress or principal.
-#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct TrafficRow {
     /// `(others)` adds up the names that the proxy has forgotten to limit its memory.
     pub name: String,

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 /// The tunnels to other clusters: `GET /api/v1/tunnels`
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Tunnels {
     /// The store of tunnels.
     pub store: StoreReport,
@@ -15,7 +15,8 @@ pub struct Tunnels {
 }
 
 /// The store of tunnels.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct StoreReport {
     /// The URL, with a masked password.
     pub url: String,
@@ -28,7 +29,8 @@ pub struct StoreReport {
 }
 
 /// A tunnel to another cluster.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct TunnelReport {
     /// The cluster at the other end.
     pub cluster: String,
@@ -58,7 +60,8 @@ pub struct TunnelReport {
 }
 
 /// The body of `PUT /api/v1/tunnels/<cluster>`
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct TunnelRequest {
     /// The addresses at which proxies dial the other cluster: `host`, `host:port`, `v4:port`, `[v6]:port` or a URL.
@@ -78,7 +81,8 @@ pub struct TunnelRequest {
 }
 
 /// The response to a change of a tunnel.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct TunnelChange {
     /// The cluster at the other end.
     pub cluster: String,
@@ -91,8 +95,9 @@ pub struct TunnelChange {
 }
 
 /// A tunnel as it is stored.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
-#[schema(as = TunnelForm)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", schema(as = TunnelForm))]
 pub struct StoredTunnel {
     /// The addresses at which proxies dial the other cluster.
     pub addresses: Vec<String>,

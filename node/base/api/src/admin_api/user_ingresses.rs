@@ -1,10 +1,10 @@
 //! The types of `/api/v1/user-ingresses`.
 
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 /// An `http` ingress with `auth.users`.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct UserIngress {
     /// The port on which it listens.
     pub port: u16,

@@ -1,14 +1,14 @@
 //! The types of `/api/v1/mesh/`, whose answers combine those of all proxies.
 
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use super::{
     AccessDecision, Agents, Explanation, Problem, SiteEntry, Status, Step, Streams, TrafficTable,
 };
 
 /// The proxies whose data an answer contains, and those whose data it lacks.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Coverage {
     /// Whether `missing` is empty.
     pub complete: bool,
@@ -36,7 +36,8 @@ impl Coverage {
 }
 
 /// A proxy whose data an answer lacks.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct MissingProxy {
     /// Its name, or its address in `proxy.peers` if the name is not known.
     pub proxy: String,
@@ -48,7 +49,8 @@ pub struct MissingProxy {
 }
 
 /// The state of all proxies: `GET /api/v1/mesh/status`
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct MeshStatus {
     /// The queried proxy, as in `GET /api/v1/status`.
     pub node: Status,
@@ -61,7 +63,8 @@ pub struct MeshStatus {
 }
 
 /// A problem, and the proxies that report it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct MeshProblem {
     /// The counts of failed requests in its text are the sums of all these proxies.
     #[serde(flatten)]
@@ -71,7 +74,8 @@ pub struct MeshProblem {
 }
 
 /// The main figures of a proxy. A stream counts only at the proxy at which its client has arrived.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ProxySummary {
     /// The proxy's name.
     pub name: String,
@@ -100,7 +104,8 @@ pub struct ProxySummary {
 }
 
 /// The agents, with their connections to all proxies: `GET /api/v1/mesh/agents`
-#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct MeshAgents {
     /// Unless the query names one agent, only some of the idle connections of each are included.
     #[serde(flatten)]
@@ -110,18 +115,20 @@ pub struct MeshAgents {
 }
 
 /// The open streams of all proxies: `GET /api/v1/mesh/streams`
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct MeshStreams {
     /// Each stream is listed once, by the proxy at which its client has arrived.
     #[serde(flatten)]
-    #[schema(inline)]
+    #[cfg_attr(feature = "openapi", schema(inline))]
     pub list: Streams,
     /// Which proxies have answered.
     pub coverage: Coverage,
 }
 
 /// The traffic of all proxies, each since its start: `GET /api/v1/mesh/traffic`
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct MeshTraffic {
     /// Each stream counts once, at the proxy at which its client has arrived.
     #[serde(flatten)]
@@ -131,7 +138,8 @@ pub struct MeshTraffic {
 }
 
 /// What the running configs of all proxies publish: `GET /api/v1/mesh/sites`
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct MeshSites {
     /// The name of the queried proxy.
     pub proxy: String,
@@ -144,7 +152,8 @@ pub struct MeshSites {
 }
 
 /// A site or a port, and the proxies that describe it in this way.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct MeshSite {
     /// Its certificate is the one that expires first.
     #[serde(flatten)]
@@ -154,7 +163,8 @@ pub struct MeshSite {
 }
 
 /// A dial from the queried proxy, and what the others know about it: `POST /api/v1/mesh/explain`
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct MeshExplanation {
     /// The steps of the dial.
     #[serde(flatten)]
@@ -166,7 +176,8 @@ pub struct MeshExplanation {
 }
 
 /// The decision of the queried proxy, and where it differs: `POST /api/v1/mesh/access`
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct MeshAccessDecision {
     /// The decision of the queried proxy.
     #[serde(flatten)]
@@ -178,7 +189,8 @@ pub struct MeshAccessDecision {
 }
 
 /// A finding, and the proxies that report it.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct PeerStep {
     /// Its state is never `blocked`.
     #[serde(flatten)]

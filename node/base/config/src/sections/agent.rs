@@ -47,6 +47,7 @@ settings! {
         proxies: Vec<String> => proxy_addresses(64)
             .not_empty()
             .and_then(require_connectable)
+            .shown(|proxies| strings(proxies))
             .example(r#"["lb.example.com:7443"]"#)
             .hint("a load balancer or the proxies themselves")
             .live(),
@@ -294,6 +295,7 @@ fn service_address() -> Setting<Target> {
         Target::Service(_) => check.reject(key, "is itself a service", FORMS),
         Target::Address(_) | Target::Host { .. } | Target::Unix(_) => Some(target),
     })
+    .shown(Target::to_string)
 }
 
 fn host_name() -> Setting<String> {

@@ -19,7 +19,7 @@ use crate::setting::Setting;
 use crate::spec::{NodeSpec, RoleConfig};
 use crate::values::{duration, millis, seconds};
 
-const DEFAULT_DRAIN_DEADLINE: Duration = seconds(30);
+pub(crate) const DEFAULT_DRAIN_DEADLINE: Duration = seconds(30);
 
 /// The settings that both roles have.
 #[derive(Debug, Clone)]
@@ -39,7 +39,8 @@ pub struct CommonConfig {
     pub metrics: Option<MetricsConfig>,
     /// The admin listener, if any.
     pub admin: Option<AdminConfig>,
-    /// The time limit for the shutdown after a signal; the node then cuts the remaining streams.
+    /// The time limit for the shutdown after a signal; the node then cuts the remaining streams. A proxy extends the
+    /// default of 30 s if its agents need longer to move, and keeps any other value.
     pub drain_deadline: Duration,
 }
 

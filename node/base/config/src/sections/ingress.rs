@@ -64,10 +64,10 @@ settings! {
         /// Not for `udp`.
         bytes_per_second: Option<u64> = None =>
             size::<u64>(64 * KIB..=100 * GIB).optional().example(r#""10MiB""#).live_for_new_connections(),
+        /// Accept every client; required without `auth` on an address that other hosts can reach.
+        open: bool = false => flag().live(),
     }
     other_keys {
-        /// Accept every client; required without `auth` on an address that other hosts can reach.
-        open: bool => flag().live(),
         /// The certificate for TLS; without it, the ingress is plain.
         ///
         /// With TLS, `http` and `sites` also speak HTTP/2. Only `sites` accepts a list: the server name (SNI)
@@ -117,8 +117,8 @@ settings! {
 
 /// All keys of an ingress: those of its listener and those of its kind.
 pub(crate) struct IngressSection {
-    kind: Option<&'static KindSpec>,
-    listener: ListenerSection,
+    pub(super) kind: Option<&'static KindSpec>,
+    pub(super) listener: ListenerSection,
 }
 
 impl Table for IngressSection {
@@ -214,7 +214,11 @@ impl IngressSection {
     }
 
     /// Requires `open` for an ingress without `auth` that other hosts can reach.
-    fn permit_open(&self, check: &mut Checker<'_>, table: &FullKey) -> Option<IngressAuth> {
+    pub(super) fn permit_open(
+        &self,
+        check: &mut Checker<'_>,
+        table: &FullKey,
+    ) -> Option<IngressAuth> {
         let Some(listen) = self.exposed_address() else {
             return Some(IngressAuth::Open);
         };

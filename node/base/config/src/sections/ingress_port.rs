@@ -203,7 +203,7 @@ pub(super) fn read_port_count(
     Some(listen.count)
 }
 
-fn read_targets(
+pub(super) fn read_targets(
     check: &mut Checker<'_>,
     table: &FullKey,
     protocol: IpProtocol,

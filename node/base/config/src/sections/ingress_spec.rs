@@ -53,8 +53,8 @@ pub enum IngressKind {
 }
 
 impl IngressConfig {
-    /// Configures a plain ingress at `listen` without authentication. Set `auth` before it listens on an address that
-    /// other hosts can reach.
+    /// Configures a plain ingress at `listen` without authentication. On an address that other hosts can reach, it
+    /// needs `auth` or `open`.
     #[must_use]
     pub fn new(listen: SocketAddr, kind: IngressKind) -> Self {
         match kind {

@@ -13,7 +13,7 @@ use mesh_proto::name::{Generation, Group, NodeName};
 use mesh_proto::remedy::Remedy;
 use serde_json::json;
 
-use super::common::{CommonConfig, drain_deadline};
+use super::common::{CommonConfig, DEFAULT_DRAIN_DEADLINE, drain_deadline};
 use super::ingress::IngressConfig;
 use super::quic::IDENTITY_LIMIT_KEY;
 use super::trust::{self, TrustConfig};
@@ -71,8 +71,8 @@ settings! {
         dial_deadline: Duration = seconds(10) => duration(millis(100)..=seconds(300)).live(),
         /// The highest rate at which agents that lost a proxy dial a remaining one.
         ///
-        /// Raise it if a large fleet reconnects too slowly, and lower it if the handshakes overload a proxy. The mean
-        /// rate is lower than this peak: 131 per second with a setting of 200, and 16 with a setting of 40.
+        /// It also paces the agents of a draining proxy. Raise it if your proxies have CPU time to spare. The mean rate
+        /// is lower than this peak: 131 per second with a setting of 200, and 16 with a setting of 40.
         reconnects_per_second: u32 = 200 => integer(1..=1_000_000).live(),
         /// The connection count of agents that do not set their own; 0 is every proxy.
         agent_connection_count: Option<u32> = None =>
@@ -152,7 +152,9 @@ settings! {
         compare_access: bool = true => boolean().live(),
     }
     other_keys {
-        /// The time limit of a drain, including the notice; remaining streams are then cut.
+        /// The time limit of a drain, including the notice; setting it stops its growth with the fleet.
+        ///
+        /// Streams are cut at the deadline. [The default](../operate/running.md#drain-a-large-fleet) grows to 10 min.
         drain_deadline: Duration => drain_deadline(),
     }
     other_fields {
@@ -204,9 +206,20 @@ impl ProxySpec {
         (applied, report)
     }
 
+    /// Whether neither the config file nor a program has chosen the drain deadline, so that the proxy may extend it.
+    pub fn has_default_drain_deadline(&self) -> bool {
+        !self.sets_drain_deadline && self.common.drain_deadline == DEFAULT_DRAIN_DEADLINE
+    }
+
     pub(crate) fn reload_in_detail(&self, mut new: Self) -> (Self, Reloaded, IngressChanges) {
         let mut report = Reloaded::default();
         self.reload_common(&mut new.base.common, &new.deny, Role::Proxy, &mut report);
+        // Setting the key to its default value fixes the deadline.
+        if self.common.drain_deadline == new.common.drain_deadline
+            && self.has_default_drain_deadline() != new.has_default_drain_deadline()
+        {
+            report.changed.push("proxy.drain_deadline".into());
+        }
         self.reload_keys(&mut new.base, "proxy", &mut report);
         let (key, is_default) = (
             IDENTITY_LIMIT_KEY.to_string(),
@@ -254,7 +267,9 @@ impl ProxySection {
 
     /// Checks the rules between keys.
     pub(super) fn check_rules(&self, check: &mut Checker<'_>) {
-        if self.has_peers() && !has_connectable_address(check) {
+        // Proxies that name each other by URL have no address to advertise, because a URL cannot be advertised.
+        let mut peers = self.peers.iter().flatten();
+        if peers.any(|peer| !crate::values::is_url(peer)) && !has_connectable_address(check) {
             check.warn(
                 &key!(quic.advertise),
                 "is not set, and quic.listen is not an address to dial: \

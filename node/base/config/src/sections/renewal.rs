@@ -122,6 +122,7 @@ impl RenewalSettings {
             new.files.clone_from(&self.files);
             new.fallback.clone_from(&self.fallback);
         }
+        new.serves.clone_from(&self.serves);
         TlsSection::renew().reload(&self.signer, &mut new.signer, "tls", report);
     }
 }

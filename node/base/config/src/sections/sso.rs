@@ -1,16 +1,19 @@
 //! `[sso]`: the provider at which people log in, and the rules by which the signer issues their certificates.
 
+#[cfg_attr(not(any(test, feature = "ssh")), path = "sso/ssh_unsupported.rs")]
+mod ssh;
+
 use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-use certs::ssh::SshKey;
 use mesh_api::jws::KeySet;
 use mesh_api::sso::{JOB_PREFIX, Redirect, SERVICE, secure_url};
 use mesh_proto::name::{Cluster, LABEL_BYTES_MAX, NodeName, USER_GROUPS_MAX, UserGroup};
 use mesh_proto::remedy::Remedy;
 use serde_json::Value;
 
+use self::ssh::{SshKey, ssh_key_file};
 use super::agent::ServiceSection;
 use super::authorities::Authorities;
 use crate::checker::Checker;
@@ -369,22 +372,6 @@ pub(super) fn secret_file() -> Setting<SecretFile> {
         }
         check.check_secret(key, &path, secret);
         Some(SecretFile(secret.to_owned()))
-    })
-}
-
-fn ssh_key_file() -> Setting<SshKey> {
-    path().and_then(|check, key, path| {
-        check.record_if_lost(key, &path, FILE_BYTES_MAX);
-        let text = check.read_text(key, &path, FILE_BYTES_MAX)?;
-        check.warn_if_readable(key, &path);
-        match text.parse::<SshKey>() {
-            Ok(authority) => Some(authority),
-            Err(error) => check.reject(
-                key,
-                format!("{} {error}", path.display()),
-                "restore it from a backup, or create a new CA with `ssh-keygen -t ed25519 -N '' -f FILE`",
-            ),
-        }
     })
 }
 

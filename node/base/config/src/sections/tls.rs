@@ -208,24 +208,9 @@ impl LoadedCredentials {
             };
             return check.reject(self.cert_key, format!("{file}{what}"), remedy);
         }
-        let identity = self.credentials.identity();
-        let (kind, name) = (identity.kind, &identity.name);
-        if let Some(role) = role
-            && !matches!(
-                (kind, role),
-                (Kind::Proxy, Role::Proxy) | (Kind::Agent, Role::Agent)
-            )
-        {
+        if let Some(role) = role {
             let file = self.files.cert().display();
-            return check.reject(
-                self.cert_key,
-                format!(
-                    "{file} is the certificate of {kind} \"{name}\", and this node's role is {role}"
-                ),
-                Remedy::from("issue one with ")
-                    .command_with("certs issue", &[&role, &"NAME"])
-                    .then(", or correct the role"),
-            );
+            check_kind(check, self.cert_key, file, &self.credentials, role)?;
         }
         let remedy = if self.credentials.enrolment().is_some() {
             Remedy::from("new machines then need a new file (")
@@ -371,4 +356,28 @@ impl CredentialsProblem {
             },
         }
     }
+}
+
+/// Rejects credentials of another kind than `role` needs. `source` names them in the error, as their file does.
+pub(super) fn check_kind(
+    check: &mut Checker<'_>,
+    key: &FullKey,
+    source: impl Display,
+    credentials: &Credentials,
+    role: Role,
+) -> Option<()> {
+    let certs::Identity { kind, name, .. } = credentials.identity();
+    if matches!(
+        (kind, role),
+        (Kind::Proxy, Role::Proxy) | (Kind::Agent, Role::Agent)
+    ) {
+        return Some(());
+    }
+    check.reject(
+        key,
+        format!("{source} is the certificate of {kind} \"{name}\", and this node's role is {role}"),
+        Remedy::from("issue one with ")
+            .command_with("certs issue", &[&role, &"NAME"])
+            .then(", or correct the role"),
+    )
 }

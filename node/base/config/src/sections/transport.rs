@@ -18,15 +18,28 @@ use crate::values::{is_url, string};
 const OFF: &str = "off";
 
 /// How the QUIC packets of a node travel.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct TransportSettings {
     /// The transport of outgoing connections.
     pub mode: TransportMode,
+    /// Whether a proxy binds the UDP port of `quic.listen`. No key of the config file sets it.
+    pub udp_listen: bool,
     /// Where a proxy accepts WebSocket connections of nodes.
     pub websocket_listen: WebSocketListen,
     /// The HTTP proxy for outgoing WebSocket connections.
     pub http_proxy: Option<HttpProxy>,
+}
+
+impl Default for TransportSettings {
+    fn default() -> Self {
+        Self {
+            mode: TransportMode::default(),
+            udp_listen: true,
+            websocket_listen: WebSocketListen::default(),
+            http_proxy: None,
+        }
+    }
 }
 
 /// The transport of outgoing connections.
@@ -46,7 +59,7 @@ pub enum TransportMode {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum WebSocketListen {
-    /// The address of the UDP socket. If it is in use, the proxy starts without the listener.
+    /// The address of the UDP socket. If it is in use, or there is no UDP socket, the proxy starts without the listener.
     #[default]
     SameAsQuic,
     /// No listener.
@@ -84,10 +97,20 @@ impl TransportSettings {
         }
     }
 
+    /// Returns the address of the proxy's own WebSocket listener, given that of the UDP socket.
+    #[doc(hidden)]
+    pub fn websocket_address(&self, quic: SocketAddr) -> Option<SocketAddr> {
+        if !self.udp_listen && self.websocket_listen == WebSocketListen::SameAsQuic {
+            return None;
+        }
+        self.websocket_listen.address(quic)
+    }
+
     /// The result is valid only if no error was reported.
     pub(super) fn from_section(quic: &QuicSection) -> Self {
         Self {
             mode: quic.transport.unwrap_or_default(),
+            udp_listen: true,
             websocket_listen: quic.websocket_listen.unwrap_or_default(),
             http_proxy: quic.http_proxy.clone().flatten(),
         }
@@ -115,6 +138,10 @@ impl TransportSettings {
     /// Reports the keys in which `new` differs, and reverts those that need a restart.
     pub(crate) fn reload(&self, new: &mut Self, report: &mut Reloaded) {
         QuicSection::transport().reload(&self.mode, &mut new.mode, "quic", report);
+        if new.udp_listen != self.udp_listen {
+            new.udp_listen = self.udp_listen;
+            report.add_restarts(vec![key!(quic.listen).to_string()]);
+        }
         QuicSection::websocket_listen().reload(
             &self.websocket_listen,
             &mut new.websocket_listen,

@@ -103,6 +103,20 @@ fn spelling_order_and_defaults_make_no_difference() {
 }
 
 #[test]
+fn a_drain_deadline_that_is_set_to_its_default_is_fixed() {
+    let files = Files::new();
+    let unset = proxy(&files, "");
+    let set = proxy(&files, "proxy.drain_deadline = '30s'");
+    assert!(unset.has_default_drain_deadline());
+    assert!(!set.has_default_drain_deadline());
+    assert_ne!(unset.config_digest(), set.config_digest());
+
+    let (applied, report) = unset.apply_reload(set);
+    assert_eq!(report.changed, ["proxy.drain_deadline"]);
+    assert!(!applied.has_default_drain_deadline());
+}
+
+#[test]
 fn the_order_of_an_agents_proxies_counts() {
     let files = Files::new();
     assert_ne!(
@@ -198,7 +212,11 @@ fn a_token_that_was_removed_beside_a_rejected_config_counts() {
     let mut running = proxy(&files, &text);
     files.write("tokens.txt", "");
     let rejected = files.load("proxy", "nonsense = 1", &[]);
-    assert!(running.limit_auth(&AuthFiles::read(running.auth_files(), &rejected, &[])));
+    assert!(running.limit_auth(&AuthFiles::read(
+        running.auth_files(),
+        rejected.as_ref().err(),
+        &[]
+    )));
     assert_eq!(
         running.config_digest(),
         Some(digest(&files, "proxy", &text))

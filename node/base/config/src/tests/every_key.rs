@@ -8,9 +8,6 @@ use crate::key::Effect;
 use crate::testing::Files;
 use crate::{ReloadPlan, Settings};
 
-/// It only permits the absence of `auth`, and changes no setting.
-const ONLY_CHECKED: &str = "ingress.open";
-
 /// The keys that a plan shows under the name of their effect.
 const SHOWN_AS: [(&str, &str); 8] = [
     ("name", "identity"),
@@ -78,7 +75,7 @@ fn check_plan(case: &Case, old: Settings, new: Settings) -> Result<(), String> {
                 None => is_within(key, name) && (name != "site" || change["action"] != "changed"),
             }
         });
-    if shows_key == (case.key != ONLY_CHECKED) {
+    if shows_key {
         return Ok(());
     }
     Err(format!("expected it in {stage}, but got:\n{plan}"))

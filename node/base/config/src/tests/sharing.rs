@@ -329,7 +329,7 @@ fn a_removed_client_ca_travels_without_a_valid_config() {
         files.write("shared/clients.pem", &text);
         source.limit_auth(&AuthFiles::read(
             source.auth_files(),
-            &files.load("proxy", "typo", &[]),
+            files.load("proxy", "typo", &[]).as_ref().err(),
             &[],
         ));
         let auth = follow("", source.sharing.files.as_ref().unwrap())

@@ -1,6 +1,6 @@
 //! The socket of a target, as hyper sees it.
 
-use std::io;
+use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,6 +14,7 @@ use tokio::time::Sleep;
 use super::client::BUFFER_BYTES_MAX;
 use super::request_target;
 use crate::memory::stream_buffer_bytes;
+use crate::net::delegate;
 
 /// How long a target may take to close its side after an orderly shutdown.
 const LINGER: Duration = Duration::from_secs(1);
@@ -97,23 +98,40 @@ impl<T: AsyncRead + Unpin> AsyncRead for TargetIo<T> {
 }
 
 impl<T: AsyncRead + AsyncWrite + Unpin> AsyncWrite for TargetIo<T> {
+    delegate!(transport: is_write_vectored);
+
     fn poll_write(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         buf: &[u8],
     ) -> Poll<io::Result<usize>> {
+        self.poll_write_vectored(cx, &[IoSlice::new(buf)])
+    }
+
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bufs: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
         ready!(this.poll_write_first(cx));
+        let all_bytes = || bufs.iter().map(|buf| buf.len()).sum();
         if this.has_write_failed {
-            return Poll::Ready(Ok(buf.len()));
+            return Poll::Ready(Ok(all_bytes()));
         }
-        if let Some((line, length)) = this.request_line.restored(buf) {
+        if let Some(first) = bufs.iter().find(|buf| !buf.is_empty())
+            && let Some((line, length)) = this.request_line.restored(first)
+        {
             this.write_first = line;
             return Poll::Ready(Ok(length));
         }
-        let written = ready!(Pin::new(&mut this.transport).poll_write(cx, buf));
+        let transport = Pin::new(&mut this.transport);
+        let written = ready!(match bufs {
+            [buf] => transport.poll_write(cx, buf),
+            _ => transport.poll_write_vectored(cx, bufs),
+        });
         this.has_write_failed = written.is_err();
-        Poll::Ready(Ok(written.unwrap_or(buf.len())))
+        Poll::Ready(Ok(written.unwrap_or_else(|_| all_bytes())))
     }
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -149,5 +167,16 @@ impl<T: AsyncRead + AsyncWrite + Unpin> AsyncWrite for TargetIo<T> {
         let mut byte = [0];
         let read = Pin::new(&mut *this).poll_read(cx, &mut ReadBuf::new(&mut byte));
         read.map(|_| Ok(()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::net::assert_writes_vectored;
+
+    #[tokio::test]
+    async fn a_head_and_its_body_take_one_write() {
+        assert_writes_vectored(TargetIo::new).await;
     }
 }

@@ -126,6 +126,13 @@ pub fn adopt(stream: tokio::net::TcpStream, peer: SocketAddr) -> Box<dyn Socket>
     Box::new(SystemSocket::Tcp(SystemTcp::new(stream, peer)))
 }
 
+/// Sets the options of [`adopt`] and [`Socket::tune_for_quic`] on a stream that cannot be taken over, such as one inside TLS.
+pub fn tune_tcp_for_quic(stream: &tokio::net::TcpStream) {
+    let socket = SockRef::from(stream);
+    configure_tcp(&socket);
+    set_quic_options(&socket);
+}
+
 #[derive(Debug)]
 pub(super) struct SystemTcp {
     stream: os::TcpStream,
@@ -188,6 +195,14 @@ fn configure_tcp(socket: &SockRef<'_>) {
     let _ = socket.set_tcp_keepalive(&keepalive);
 }
 
+/// Sets the options of a TCP connection that carries QUIC packets.
+fn set_quic_options(socket: &SockRef<'_>) {
+    // Data waits in QUIC's streams instead of the kernel, where a small request could not overtake it.
+    os::limit_unsent_bytes(socket, 16 << 10);
+    // BBR keeps its rate when packets are lost at random. `mesh doctor` warns if the host does not allow it.
+    os::prefer_bbr(socket);
+}
+
 impl Socket for SystemSocket {
     fn set_reset_on_close(&self, reset: bool) {
         match self {
@@ -229,17 +244,14 @@ impl Socket for SystemSocket {
 
     fn tune_for_quic(&self) {
         if let Self::Tcp(tcp) = self {
-            // Data waits in QUIC's streams instead of the kernel, where a small request could not overtake it.
-            tcp.stream.limit_unsent_bytes(16 << 10);
-            // BBR keeps its rate when packets are lost at random. `mesh doctor` warns if the host does not allow it.
-            tcp.stream.prefer_bbr();
+            set_quic_options(&tcp.stream.socket());
         }
     }
 
     fn limit_unsent_bytes(&self) {
         if let Self::Tcp(tcp) = self {
             // The kernel would queue megabytes, and accept more only after a third of them was sent.
-            tcp.stream.limit_unsent_bytes(128 << 10);
+            os::limit_unsent_bytes(&tcp.stream.socket(), 128 << 10);
         }
     }
 

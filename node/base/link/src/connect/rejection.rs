@@ -3,7 +3,7 @@
 use http::{HeaderMap, StatusCode, Uri, header, response};
 use mesh_config::HttpProxy;
 use mesh_proto::text::truncated;
-use mesh_proto::wire::websocket::PATH;
+use mesh_proto::wire::websocket::{PATH, PROXY_HEADER};
 
 /// The most authentication schemes in a message, and the longest name of one.
 const SCHEMES_MAX: usize = 4;
@@ -53,6 +53,13 @@ pub(super) fn of_upgrade(head: &response::Parts) -> String {
         None if status == StatusCode::UPGRADE_REQUIRED => {
             "arrived without its upgrade (426): let the load balancer use HTTP/1.1, and forward the headers Upgrade, \
              Connection and Sec-WebSocket-*"
+                .to_owned()
+        }
+        None if status == StatusCode::INTERNAL_SERVER_ERROR
+            && head.headers.contains_key(PROXY_HEADER) =>
+        {
+            "reached the proxy without the client's address (500): the program that embeds the proxy must serve its \
+             router with into_make_service_with_connect_info::<SocketAddr>()"
                 .to_owned()
         }
         None => format!(

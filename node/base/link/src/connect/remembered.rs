@@ -108,7 +108,10 @@ impl RememberedAddresses {
         }
         state.addresses.truncate(ADDRESSES_MAX);
         state.next = 0;
-        if remote.usage == AddressUse::Configured {
+        if matches!(
+            remote.usage,
+            AddressUse::Configured | AddressUse::Alternative
+        ) {
             (state.failures, state.stand_in) = (0, None);
         } else if remote.is_remembered() && state.stand_in.replace(remote.to_string()).is_none() {
             drop(state);

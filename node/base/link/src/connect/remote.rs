@@ -14,6 +14,8 @@ pub enum AddressUse {
     Configured,
     /// The same, as a new process would use it: without the results of earlier lookups.
     Tested,
+    /// A further configured address of an attempt, in case its own one does not answer.
+    Alternative,
     /// An agent has connected there before. It is tried like a configured address.
     Remembered,
     /// A proxy advertises it. It is never read as a URL, so that another node cannot cause a plain HTTP request.
@@ -22,6 +24,13 @@ pub enum AddressUse {
     OnlyUdp,
     /// The same, to leave a WebSocket. A trial may come first.
     ReturnToUdp,
+}
+
+impl AddressUse {
+    /// Whether an attempt tries the address only in case its own one fails.
+    pub const fn is_secondary(self) -> bool {
+        matches!(self, Self::Alternative | Self::Remembered)
+    }
 }
 
 /// An address of a proxy, with the text that it was resolved from.
@@ -58,7 +67,12 @@ impl Remote {
 
     /// Whether the address is configured, or is tried like a configured one.
     pub fn is_configured(&self) -> bool {
-        matches!(self.usage, AddressUse::Configured | AddressUse::Tested) || self.is_remembered()
+        matches!(self.usage, AddressUse::Configured | AddressUse::Tested) || self.is_secondary()
+    }
+
+    /// See [`AddressUse::is_secondary`].
+    pub const fn is_secondary(&self) -> bool {
+        self.usage.is_secondary()
     }
 
     pub fn is_remembered(&self) -> bool {

@@ -46,7 +46,8 @@ fn links_of_the_operator_and_links_within_a_volume_are_followed() {
         assert_eq!(content.unwrap(), directory, "{path}");
     }
     let volume = resolver.directory(&top.path().join("app/v1/up")).unwrap();
-    assert_eq!(volume.read_to_string("file").unwrap(), "app");
+    let file = openat(&volume, "file", OFlag::O_RDONLY, Mode::empty()).unwrap();
+    assert_eq!(io::read_to_string(File::from(file)).unwrap(), "app");
     assert!(resolver.file(top.path()).unwrap().is_none());
 }
 

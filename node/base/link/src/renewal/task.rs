@@ -18,6 +18,7 @@ use tokio::time::Instant;
 
 use super::client::AttemptError;
 use super::{RenewalHistory, save, schedule, should_discard};
+use crate::hooks::Hooks;
 use crate::log_target;
 use crate::observe::metrics::NodeMetrics;
 
@@ -72,6 +73,7 @@ pub struct Renewer<N> {
     pub history: RenewalHistory,
     pub clock: WallClock,
     pub metrics: NodeMetrics,
+    pub hooks: Hooks,
 }
 
 /// The state of the task for one certificate.
@@ -199,23 +201,11 @@ impl<N: RenewingNode> Renewer<N> {
                 }
                 continue;
             }
-            if let Some(files) = &settings.files
-                && let Some((renewed, _)) = state
-                    .unsaved
-                    .take_if(|(_, tried)| tried.elapsed() >= SAVE_RETRY)
+            if let Some((renewed, _)) = state
+                .unsaved
+                .take_if(|(_, tried)| tried.elapsed() >= SAVE_RETRY)
             {
-                match Box::pin(self.save(files, &renewed)).await {
-                    Ok(Some(written)) => {
-                        tracing::info!(
-                            target: log_target::RENEWAL,
-                            "saved the renewed certificate to {}",
-                            written.cert().display()
-                        );
-                        state.handle_saved(&written, &self.node.settings());
-                    }
-                    Ok(None) => {}
-                    Err(_) => state.unsaved = Some((renewed, Instant::now())),
-                }
+                Box::pin(self.store(&mut state, renewed, true)).await;
             }
             // Waking at the exact second preserves the jitter.
             let remaining = u64::try_from(next - now).ok().filter(|secs| *secs > 0);
@@ -274,16 +264,7 @@ impl<N: RenewingNode> Renewer<N> {
     async fn succeeded(&self, renewed: Box<Renewed>) -> CertificateState {
         let mut state = CertificateState::new(Arc::new(renewed.credentials.clone()));
         state.schedule.handle_renewed(self.clock.unix_time());
-        if let Some(files) = self.node.settings().files {
-            match self.save(&files, &renewed).await {
-                Ok(Some(written)) => state.handle_saved(&written, &self.node.settings()),
-                Ok(None) => {}
-                Err(error) => {
-                    self.warn_of_unsaved(&files, &error);
-                    state.unsaved = Some((renewed, Instant::now()));
-                }
-            }
-        }
+        self.store(&mut state, renewed, false).await;
         self.count(if state.unsaved.is_some() {
             "not_saved"
         } else {
@@ -291,6 +272,34 @@ impl<N: RenewingNode> Renewer<N> {
         });
         tracing::info!(target: log_target::RENEWAL, until = %format_utc(state.credentials.not_after()), "renewed the certificate");
         state
+    }
+
+    /// Saves a certificate to the node's files, and passes it to the program. If either fails, both are due again.
+    async fn store(&self, state: &mut CertificateState, renewed: Box<Renewed>, is_retry: bool) {
+        let mut is_stored = true;
+        if let Some(files) = self.node.settings().files {
+            match self.save(&files, &renewed).await {
+                Ok(Some(written)) => {
+                    if is_retry {
+                        tracing::info!(
+                            target: log_target::RENEWAL,
+                            "saved the renewed certificate to {}",
+                            written.cert().display()
+                        );
+                    }
+                    state.handle_saved(&written, &self.node.settings());
+                }
+                Ok(None) => {}
+                Err(error) => {
+                    if !is_retry {
+                        self.warn_of_unsaved(&files, &error);
+                    }
+                    is_stored = false;
+                }
+            }
+        }
+        is_stored &= self.hooks.store_certificate(&renewed).await.is_ok();
+        state.unsaved = (!is_stored).then(|| (renewed, Instant::now()));
     }
 
     fn warn_of_unsaved(&self, files: &CredentialFiles, error: &io::Error) {

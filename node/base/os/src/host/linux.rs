@@ -10,8 +10,6 @@ use std::path::Path;
 
 use procfs::net::TcpState;
 use procfs::process::{self, FDTarget};
-use prometheus::core::Collector;
-use prometheus::process_collector::ProcessCollector;
 
 use super::{ListeningSocket, ProcessScope};
 
@@ -93,7 +91,9 @@ pub(super) fn is_zombie(pid: u32) -> bool {
         .is_ok_and(|status| status.contains("\nState:\tZ"))
 }
 
-pub(super) fn process_metrics() -> prometheus::Result<Box<dyn Collector>> {
+#[cfg(feature = "process-metrics")]
+pub(super) fn process_metrics() -> prometheus::Result<Box<dyn prometheus::core::Collector>> {
+    use prometheus::process_collector::ProcessCollector;
     Ok(Box::new(ProcessCollector::for_self()))
 }
 

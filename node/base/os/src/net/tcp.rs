@@ -96,7 +96,7 @@ impl TcpStream {
         #[cfg(linux)]
         {
             // With this option, the socket is writable only if it has no unsent bytes.
-            self.limit_unsent_bytes(1);
+            limit_unsent_bytes(&self.socket(), 1);
             let writable = self.stream.ready(tokio::io::Interest::WRITABLE);
             writable.map(drop).boxed()
         }
@@ -104,20 +104,6 @@ impl TcpStream {
         tokio::time::timeout(SEND_GRACE, self.broken())
             .map(drop)
             .boxed()
-    }
-
-    /// Makes writes wait while more than `bytes` are unsent. Only Linux supports this.
-    pub fn limit_unsent_bytes(&self, bytes: u32) {
-        #[cfg(linux)]
-        let _ = self.socket().set_tcp_notsent_lowat(bytes);
-        #[cfg(not(linux))]
-        let _ = bytes;
-    }
-
-    /// Selects the congestion controller BBR, if the host allows it. Only Linux supports this.
-    pub fn prefer_bbr(&self) {
-        #[cfg(linux)]
-        let _ = self.socket().set_tcp_congestion(b"bbr");
     }
 
     /// Moves the connection to the caller's runtime.
@@ -131,6 +117,22 @@ impl TcpStream {
             resets: self.resets,
         })
     }
+}
+
+/// Makes writes wait while more than `bytes` are unsent. Only Linux supports this.
+pub fn limit_unsent_bytes(socket: &SockRef<'_>, bytes: u32) {
+    #[cfg(linux)]
+    let _ = socket.set_tcp_notsent_lowat(bytes);
+    #[cfg(not(linux))]
+    let _ = (socket, bytes);
+}
+
+/// Selects the congestion controller BBR, if the host allows it. Only Linux supports this.
+pub fn prefer_bbr(socket: &SockRef<'_>) {
+    #[cfg(linux)]
+    let _ = socket.set_tcp_congestion(b"bbr");
+    #[cfg(not(linux))]
+    let _ = socket;
 }
 
 impl AsyncRead for TcpStream {

@@ -8,8 +8,9 @@ use nix::sys::socket::{Shutdown, shutdown};
 use nix::sys::termios::{self, OutputFlags};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
+use tokio::net::unix::pipe;
 
-use super::CopyProgress;
+use super::{AsyncInput, AsyncOutput, CopyProgress};
 
 const NULL_DEVICE: &str = "/dev/null";
 
@@ -51,7 +52,26 @@ pub(super) fn take_stdout() -> io::Result<File> {
     Ok(output)
 }
 
-pub(super) fn shut_down(output: &tokio::fs::File) {
+pub(super) fn reopen_input(file: &File) -> Option<AsyncInput> {
+    let pipe = pipe::OpenOptions::new().open_receiver(pipe_path(file)?);
+    Some(Box::new(pipe.ok()?))
+}
+
+pub(super) fn reopen_output(file: &File) -> Option<AsyncOutput> {
+    let pipe = pipe::OpenOptions::new().open_sender(pipe_path(file)?);
+    Some(Box::new(pipe.ok()?))
+}
+
+/// Returns the path at which Linux opens the anonymous pipe `file` again. Only the pipe's owner may do that.
+///
+/// A named pipe has no such path here: if its writer has already closed it, a new reader is never notified of the end.
+fn pipe_path(file: &File) -> Option<String> {
+    let path = format!("/proc/self/fd/{}", file.as_raw_fd());
+    let target = fs::read_link(&path).ok()?;
+    target.to_str()?.starts_with("pipe:[").then_some(path)
+}
+
+pub(super) fn shut_down(output: &File) {
     // This fails for anything but a socket.
     let _ = shutdown(output.as_raw_fd(), Shutdown::Write);
 }
@@ -87,5 +107,63 @@ async fn closed(file: File, direction: Interest) -> io::Result<()> {
             return Ok(());
         }
         event.clear_ready();
+    }
+}
+
+#[cfg(test)]
+#[cfg(target_os = "linux")]
+mod tests {
+    use std::io::IoSlice;
+    use std::os::fd::OwnedFd;
+    use std::sync::atomic::{AtomicBool, Ordering};
+
+    use nix::sys::stat::Mode;
+    use rustix::fs::{OFlags, fcntl_getfl};
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+    use super::*;
+    use crate::stdio::{async_input, async_output};
+
+    fn pipe_files() -> (File, File) {
+        let (reader, writer) = io::pipe().unwrap();
+        (OwnedFd::from(reader).into(), OwnedFd::from(writer).into())
+    }
+
+    #[test]
+    fn pipes_need_no_thread_and_keep_their_mode() {
+        static HAS_THREAD: AtomicBool = AtomicBool::new(false);
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_io()
+            .on_thread_start(|| HAS_THREAD.store(true, Ordering::Relaxed))
+            .build()
+            .unwrap();
+        let (reader, writer) = pipe_files();
+        runtime.block_on(async {
+            let mut input = async_input(&reader).unwrap();
+            let mut output = async_output(&writer).unwrap();
+            let slices = [b"head", b"body"].map(|slice| IoSlice::new(slice));
+            assert_eq!(output.write_vectored(&slices).await.unwrap(), 8);
+            let mut read = [0; 8];
+            input.read_exact(&mut read).await.unwrap();
+            assert_eq!(&read, b"headbody");
+            for file in [&reader, &writer] {
+                assert!(!fcntl_getfl(file).unwrap().contains(OFlags::NONBLOCK));
+            }
+        });
+        assert!(!HAS_THREAD.load(Ordering::Relaxed));
+    }
+
+    #[tokio::test]
+    async fn an_input_ends_if_its_writer_was_closed_before() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("pipe");
+        nix::unistd::mkfifo(&path, Mode::S_IRWXU).unwrap();
+        let writer = File::options().read(true).write(true).open(&path).unwrap();
+        let named = (File::open(&path).unwrap(), writer);
+        for (reader, writer) in [pipe_files(), named] {
+            drop(writer);
+            let mut input = async_input(&reader).unwrap();
+            assert_eq!(input.read(&mut [0]).await.unwrap(), 0);
+        }
     }
 }

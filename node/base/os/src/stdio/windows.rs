@@ -15,7 +15,7 @@ use futures_util::future::BoxFuture;
 use winapi_util::console;
 use winsafe::{HPROCESS, HPROCESSLIST, HSTD, PROCESSENTRY32, co};
 
-use super::CopyProgress;
+use super::{AsyncInput, AsyncOutput, CopyProgress};
 
 /// Modes of a console's output.
 const ENABLE_VIRTUAL_TERMINAL_PROCESSING: u32 = 0x4;
@@ -81,8 +81,16 @@ pub(super) fn take_stdout() -> io::Result<File> {
     Ok(output)
 }
 
+pub(super) fn reopen_input(_file: &File) -> Option<AsyncInput> {
+    None
+}
+
+pub(super) fn reopen_output(_file: &File) -> Option<AsyncOutput> {
+    None
+}
+
 /// Closing is enough, because each direction has its own pipe.
-pub(super) fn shut_down(_output: &tokio::fs::File) {}
+pub(super) fn shut_down(_output: &File) {}
 
 /// ssh closes its output only when it exits. A pipe shows that only after its last byte was read, which a stalled
 /// connection prevents, so [`survive_kill`] also waits for the process.

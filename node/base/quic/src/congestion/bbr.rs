@@ -60,7 +60,7 @@ use quinn_proto::RttEstimator;
 use self::ceiling::{Ceiling, Overflow};
 use self::path::PathModel;
 use self::round::{Ack, Round};
-use super::Signals;
+use super::{ACK_WAIT_MAX, Signals};
 
 /// The window before the first acknowledgement, from RFC 9002, section 7.2.
 const INITIAL_WINDOW_BYTES: u64 = 14_720;
@@ -274,9 +274,13 @@ impl Bbr {
         let window = self.path.drain_window().unwrap_or(f64::MAX);
         self.window = window.min(self.undrained_window).max(least) as u64;
 
+        // A receiver lets the first packets of an acknowledgement wait for the last one. That wait is part of the measured
+        // jitter, so their bytes count too. Otherwise, the sender would keep a queue of that length.
+        let waited = ack.last_sent.saturating_duration_since(ack.first_sent);
+        let unacknowledged = in_flight + self.path.bytes_in(waited.min(ACK_WAIT_MAX));
         self.pace = self
             .is_paced()
-            .then(|| self.pacing_gain(in_flight) * self.path.rate());
+            .then(|| self.pacing_gain(unacknowledged) * self.path.rate());
 
         self.assert_invariants();
     }

@@ -27,6 +27,7 @@ use tokio::sync::Notify;
 pub use self::connecting::Connecting;
 pub use self::handle::Connection;
 pub(crate) use self::handle::WeakConnection;
+use super::coalesce::Coalescer;
 use super::flows::Flows;
 use super::lanes::Lanes;
 use super::order::Sequencer;
@@ -122,6 +123,8 @@ pub(super) struct State {
     numbers: Arc<PacketNumbers>,
     /// Received packets that wait for earlier ones.
     pub(super) order: Sequencer<ConnectionEvent>,
+    /// Lets the acknowledgements and the readers of bulk data wait for further packets.
+    pub(super) coalescer: Coalescer,
     /// Takes packets from quinn-proto within the congestion window, and bypasses quinn-proto's own pacer.
     pub(super) window: SendWindow,
     /// When the last packet arrived.
@@ -182,6 +185,7 @@ impl ConnectionInner {
                 pacer: Pacer::new(runtime.now()),
                 numbers,
                 order: Sequencer::new(),
+                coalescer: Coalescer::new(runtime.now()),
                 window: SendWindow::default(),
                 last_received: runtime.now(),
                 silence,

@@ -25,6 +25,7 @@ use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use mesh_proto::silence::SilenceAction;
+use mesh_proto::transport_selection::PacketTransport;
 use quinn::{AsyncTimer, ConnectionError, TransportErrorCode, UdpPoller};
 use quinn_proto::{EndpointEvent, TransportError};
 
@@ -191,6 +192,12 @@ impl Driver {
             after_packets(connection, &mut state);
         }
 
+        let min_rtt = state.min_rtt();
+        if self.shared.transport == PacketTransport::Udp {
+            state.coalescer.served(now, min_rtt);
+            state.wake_ready_readers();
+        }
+
         if state.proto.is_closed() {
             // The close must leave even if unacknowledged data fills the congestion window.
             congestion::lift_window(state.proto.congestion_state(), true);
@@ -294,12 +301,13 @@ impl Driver {
         let send_due = state.schedule.collects_until.max(state.pacer.due());
         let send_due = send_due.filter(|_| !state.is_blocked);
         // The deadline is the earliest of QUIC's own timers, the next check of the path, the next sending, and the end
-        // of a received packet's wait for earlier ones.
+        // of a received packet's wait for earlier ones, or for later ones.
         let due = state.proto.poll_timeout().into_iter();
         let due = due
             .chain(silence_due)
             .chain(send_due)
             .chain(state.order.due())
+            .chain(state.coalescer.due())
             .min();
         if let (Some(scheduled), Some(due)) = (state.scheduled, due)
             && scheduled <= due

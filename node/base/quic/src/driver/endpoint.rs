@@ -11,7 +11,7 @@ use std::fmt;
 use std::io;
 use std::net::{SocketAddr, SocketAddrV6};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use mesh_proto::transport_selection::PacketTransport;
@@ -30,6 +30,13 @@ use super::transmit::respond;
 use crate::endpoint::mtu_max;
 use crate::session::PacketNumbers;
 use crate::transport::{Limits, transport};
+
+/// A connection attempt is [overdue](Incoming::is_overdue) after this time. A client without an answer soon repeats its
+/// packets, and then tries other addresses and WebSocket, all of which add to the load.
+const QUEUE_TIME_MAX: Duration = Duration::from_secs(1);
+
+/// With fewer attempts behind it, none is overdue: it has waited because the process was paused.
+const SHORT_QUEUE: usize = 16;
 
 /// State shared by the handles of an endpoint and its task.
 pub(super) struct EndpointInner {
@@ -53,8 +60,8 @@ pub(super) struct State {
     /// Server configuration for connections over loopback. `proto` holds the one for all other connections.
     loopback: Option<Arc<ServerConfig>>,
     pub(super) connections: Connections,
-    /// Connection attempts that [`Endpoint::accept`] has not returned yet.
-    pub(super) incoming: VecDeque<quinn_proto::Incoming>,
+    /// Connection attempts that [`Endpoint::accept`] has not returned yet, with the times of their arrival.
+    pub(super) incoming: VecDeque<(Instant, quinn_proto::Incoming)>,
     /// Code and reason with which the endpoint was closed.
     pub(super) closed: Option<(VarInt, Bytes)>,
     /// Whether the endpoint's task has ended, so that no connection can work any more.
@@ -129,7 +136,7 @@ impl EndpointInner {
         let connections = {
             let mut state = self.lock();
             state.has_driver_ended = true;
-            while let Some(incoming) = state.incoming.pop_front() {
+            while let Some((_, incoming)) = state.incoming.pop_front() {
                 state.proto.ignore(incoming);
             }
             let all = state.connections.all();
@@ -273,7 +280,7 @@ impl Endpoint {
         Ok(Self(guard))
     }
 
-    fn shared(&self) -> &EndpointInner {
+    pub(super) fn shared(&self) -> &EndpointInner {
         &self.0.0
     }
 
@@ -288,9 +295,11 @@ impl Endpoint {
                 }
                 // Attempts that arrived before a close are still returned. If the caller accepts one, it is closed at
                 // once.
-                if let Some(proto) = state.incoming.pop_front() {
+                if let Some((arrived, proto)) = state.incoming.pop_front() {
+                    let waited = self.shared().runtime.now() - arrived;
                     return Some(Incoming {
                         proto: Some(Box::new(proto)),
+                        is_overdue: waited > QUEUE_TIME_MAX && state.incoming.len() >= SHORT_QUEUE,
                         endpoint: self.clone(),
                     });
                 }
@@ -387,6 +396,7 @@ pub struct Incoming {
     /// `None` once the attempt was answered. It is boxed because the tasks that serve connections start with an
     /// `Incoming`, and would reserve space for it until they end.
     proto: Option<Box<quinn_proto::Incoming>>,
+    is_overdue: bool,
     endpoint: Endpoint,
 }
 
@@ -497,6 +507,15 @@ impl Incoming {
     /// Refuses the connection and notifies the client.
     pub fn refuse(self) {
         drop(self);
+    }
+
+    /// Returns whether the attempt has waited too long, because more of them arrive than the server accepts.
+    ///
+    /// The server should refuse it. Otherwise the queue grows until every client gives up before its turn, and the
+    /// server spends all its time on handshakes that cannot succeed.
+    #[must_use]
+    pub const fn is_overdue(&self) -> bool {
+        self.is_overdue
     }
 
     /// Returns the address of the client.

@@ -6,6 +6,7 @@ mod flows;
 mod gaps;
 mod lanes;
 mod late;
+mod overload;
 mod path;
 mod paused;
 mod probes;

@@ -57,7 +57,7 @@ impl Denials {
             let read =
                 |file: &Path| input::read_lossy(file, LINES_FILE_BYTES_MAX).unwrap_or_default();
             let text = disk::try_one(&file, read)?;
-            let added: Vec<_> = entries(&text, is_settled, &cluster)
+            let added: Vec<_> = DenyEntry::all_in(&text, is_settled, &cluster)
                 .filter(|entry| !list.entries.contains(entry))
                 .collect();
             let count = added.len();
@@ -80,15 +80,6 @@ impl Denials {
     }
 }
 
-/// Returns the valid entries. In a file that is being written, a line without its end may name another identity.
-fn entries(text: &str, is_complete: bool, cluster: &Cluster) -> impl Iterator<Item = DenyEntry> {
-    text.split_inclusive('\n')
-        .filter(move |line| is_complete || line.ends_with('\n'))
-        // A line from PowerShell's `>>` makes the file invalid, but its revocation cannot wait for the repair.
-        .map(|line| line.replace('\0', ""))
-        .filter_map(|line| DenyEntry::parse(line.split('#').next()?, cluster).ok())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -99,7 +90,7 @@ mod tests {
         let appended = "user:bob\r\n".encode_utf16().flat_map(u16::to_le_bytes);
         let bytes: Vec<u8> = appended.chain(*b"agent:a1\n").collect();
         let text = mesh_files::text::decode_lossy(&bytes);
-        let found: Vec<_> = entries(&text, true, &cluster).collect();
+        let found: Vec<_> = DenyEntry::all_in(&text, true, &cluster).collect();
         let expected =
             ["user:bob", "agent:a1"].map(|line| DenyEntry::parse(line, &cluster).unwrap());
         assert_eq!(found, expected);
@@ -109,7 +100,7 @@ mod tests {
     fn a_cut_line_is_no_entry() {
         let cluster = "example.com".parse().unwrap();
         let text = "# lost\nagent:a10 # stolen\nnonsense\nagent:a1";
-        assert_eq!(entries(text, false, &cluster).count(), 1);
-        assert_eq!(entries(text, true, &cluster).count(), 2);
+        assert_eq!(DenyEntry::all_in(text, false, &cluster).count(), 1);
+        assert_eq!(DenyEntry::all_in(text, true, &cluster).count(), 2);
     }
 }

@@ -321,9 +321,11 @@ fn connection_failure(remote: &Remote, error: &ConnectionError) -> Finding {
     } else if reason.is_unavailable() {
         (
             format!("the proxy at {remote} accepts no connection from this node now: {error}"),
-            Remedy::from("it is draining, or has reached a limit of its [quic] section: see ")
-                .command("status")
-                .then(" and its log"),
+            Remedy::from(
+                "it is draining, is overloaded, or has reached a limit of its [quic] section: see ",
+            )
+            .command("status")
+            .then(" and its log"),
         )
     } else if reason == CloseReason::Reset {
         (

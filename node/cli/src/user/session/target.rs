@@ -209,11 +209,7 @@ impl MeshClient {
     }
 
     fn api(&self, agent: NodeName) -> WorkloadApi {
-        WorkloadApi {
-            dialer: self.client.dialer(),
-            credentials: self.credentials.clone(),
-            agent,
-        }
+        WorkloadApi::new(self.client.dialer(), self.credentials.clone(), agent)
     }
 
     /// An agent is never chosen for the user, because any agent may announce any service.

@@ -299,7 +299,7 @@ async fn a_drain_closes_idle_connections_at_once_and_busy_ones_after_the_respons
         .await
         .unwrap();
 
-    let drain = tokio::spawn(mesh.proxy.shutdown());
+    let drain = tokio::spawn(async move { mesh.proxy.shutdown().await });
     assert_eq!(read_all(&mut idle).await.unwrap(), "");
     assert_eq!(read_all(&mut fresh).await.unwrap(), "");
     // The busy one has not received its response yet.
@@ -309,11 +309,11 @@ async fn a_drain_closes_idle_connections_at_once_and_busy_ones_after_the_respons
         answer.contains("Connection: close\r\n") && answer.ends_with("ok"),
         "{answer}"
     );
-    let report = tokio::time::timeout(STEP_TIMEOUT, drain)
+    let streams_cut = tokio::time::timeout(STEP_TIMEOUT, drain)
         .await
         .unwrap()
         .unwrap();
-    assert_eq!(report.streams_cut, 0);
+    assert_eq!(streams_cut, 0);
     mesh.agent.shutdown().await;
 }
 
@@ -335,8 +335,8 @@ async fn a_drain_is_cut_at_its_deadline() {
     read_until(&mut busy, "part").await;
     // The paused clock reaches the deadline as soon as all tasks are idle.
     tokio::time::pause();
-    let report = mesh.proxy.shutdown().await;
-    assert_eq!(report.streams_cut, 1);
+    let streams_cut = mesh.proxy.shutdown().await;
+    assert_eq!(streams_cut, 1);
     assert!(
         read_all(&mut busy).await.is_err(),
         "the cut response looks whole"

@@ -40,7 +40,8 @@ async fn connect(mesh: &Mesh) -> TcpStream {
 
 #[tokio::test]
 async fn http1_responses_close_their_connection() {
-    let (mut mesh, target) = (Mesh::start().await, target().await);
+    let mesh = Mesh::start().await;
+    let target = target().await;
     for (agent, rest, status) in [
         ("a1", "/ HTTP/1.1", " 200 "),
         ("a1", "/ HTTP/1.0\r\nConnection: keep-alive", " 200 "),
@@ -67,7 +68,8 @@ async fn http1_responses_close_their_connection() {
 
 #[tokio::test]
 async fn upgrades_and_logins_keep_their_connection() {
-    let (mut mesh, target) = (Mesh::start().await, target().await);
+    let mesh = Mesh::start().await;
+    let target = target().await;
     mesh.proxy.notice().await;
     let mut stream = connect(&mesh).await;
     let login = "/login HTTP/1.1\r\nAuthorization: NTLM TlRMTVNTUAAB";
@@ -119,7 +121,8 @@ impl Http2Client {
 
 #[tokio::test]
 async fn http2_connections_receive_goaway() {
-    let (mut mesh, target) = (Mesh::start().await, target().await);
+    let mesh = Mesh::start().await;
+    let target = target().await;
     let proceed = Arc::new(tokio::sync::Notify::new());
     let notified = proceed.clone();
     let slow = Target::start(move |mut stream, _| {

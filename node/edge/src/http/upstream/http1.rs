@@ -166,10 +166,13 @@ impl Upstream {
         let is_repeatable = is_repeatable(&request);
         let authenticates = hop_by_hop::authenticates_connection(request.headers());
         let mut is_reserved = false;
-        while let Some((connection, was_reserved)) = self
-            .reusable_connection(delivery, is_repeatable, authenticates)
-            .await
-        {
+        loop {
+            let reusable = self.reusable_connection(delivery, is_repeatable, authenticates);
+            let (connection, was_reserved) = match reusable.await {
+                Ok(Some(reusable)) => reusable,
+                Ok(None) => break,
+                Err(error) => return Err(DeliveryError::Unreached(*error, Box::new(request))),
+            };
             is_reserved |= was_reserved;
             delivery.access.set_dial_trace(connection.dialled_by);
             let mut repeated = repetition(&request, delivery.access);
@@ -226,13 +229,13 @@ impl Upstream {
     }
 
     /// Returns an existing connection that can serve this request, and whether it is reserved for
-    /// the user.
+    /// the user. The error is a refusal by the authorizer of an embedding program.
     async fn reusable_connection(
         &self,
         delivery: &Delivery<'_>,
         is_repeatable: bool,
         authenticates: bool,
-    ) -> Option<(Connection, bool)> {
+    ) -> Result<Option<(Connection, bool)>, Box<FailedDial>> {
         let Delivery {
             key,
             dial,
@@ -244,21 +247,24 @@ impl Upstream {
                 match reserved.and_then(|reserved| reserved.take(key, dial.site())) {
                     Some(connection) => (connection, true),
                     // The target might close a pooled connection between two messages of the authentication.
-                    None if authenticates => return None,
-                    None => (
-                        self.idle.take(delivery, &self.dialer, is_repeatable)?,
-                        false,
-                    ),
+                    None if authenticates => return Ok(None),
+                    None => match self.idle.take(delivery, &self.dialer, is_repeatable) {
+                        Some(connection) => (connection, false),
+                        None => return Ok(None),
+                    },
                 };
             let is_usable = if is_reserved {
                 connection.keeps_login(&self.dialer)
             } else {
                 connection.is_usable(&self.dialer)
             };
-            let is_valid = is_usable && self.dialer.authorize(dial).await.is_ok();
+            if !is_usable {
+                continue;
+            }
+            self.dialer.authorize(dial).await?;
             // `ready` fails if the connection is closed.
-            if is_valid && connection.sender.ready().await.is_ok() {
-                return Some((connection, is_reserved));
+            if connection.sender.ready().await.is_ok() {
+                return Ok(Some((connection, is_reserved)));
             }
         }
     }

@@ -82,7 +82,7 @@ impl Upstream {
         delivery: &Delivery<'_>,
         mut request: Request<RequestBody>,
     ) -> Result<Response<ReceivedBody>, DeliveryError> {
-        let mut may_share = !hop_by_hop::authenticates_connection(request.headers());
+        let may_share = !hop_by_hop::authenticates_connection(request.headers());
         let mut attempts = Attempts::default();
         loop {
             let is_last = !may_share || attempts.is_last();
@@ -116,10 +116,8 @@ impl Upstream {
                 );
                 return Err(DeliveryError::Unreached(error, Box::new(request)));
             };
-            // A new dial reports and records the refusal.
-            if is_reused && self.dialer.authorize(delivery.dial).await.is_err() {
-                may_share = false;
-                continue;
+            if is_reused && let Err(error) = self.dialer.authorize(delivery.dial).await {
+                return Err(DeliveryError::Unreached(*error, Box::new(request)));
             }
             delivery.access.set_dial_trace(sender.dialled_by);
             delivery.access.sending(&sender.route);

@@ -15,6 +15,8 @@ use rustls_pki_types::CertificateDer;
 use tokio::time::timeout;
 use tokio_rustls::{TlsAcceptor, TlsStream};
 
+use super::http2;
+
 /// Why a user of the workload API was not authenticated.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum AuthenticationError {
@@ -34,6 +36,13 @@ pub(super) enum AuthenticationError {
     OtherIdentity(Identity),
 }
 
+/// A connection after its handshake.
+pub(super) struct UserConnection {
+    pub(super) socket: Box<dyn Socket>,
+    /// Otherwise it carries one request of HTTP/1.1.
+    pub(super) is_http2: bool,
+}
+
 /// Performs the handshake with `user`, for at most `quic.handshake_timeout`. Also returns the user's certificate, and
 /// the user with the groups in it: those that a proxy has stated are not used here.
 pub(super) async fn authenticate(
@@ -41,8 +50,9 @@ pub(super) async fn authenticate(
     clock: &WallClock,
     user: &Principal,
     stream: Box<dyn Socket>,
-) -> Result<(Box<dyn Socket>, CertificateDer<'static>, Actor), AuthenticationError> {
-    let tls = certs::agent_server_config(&config.common.credentials, ALPN, clock.provider())?;
+) -> Result<(UserConnection, CertificateDer<'static>, Actor), AuthenticationError> {
+    let mut tls = certs::agent_server_config(&config.common.credentials, ALPN, clock.provider())?;
+    tls.alpn_protocols.insert(0, http2::ALPN.into());
     let handshake = TlsAcceptor::from(Arc::new(tls)).accept(stream);
     let stream = timeout(config.common.quic.handshake_timeout, handshake)
         .await
@@ -57,5 +67,9 @@ pub(super) async fn authenticate(
         return Err(AuthenticationError::OtherIdentity(identity));
     }
     let actor = identity::user(identity.name, &leaf);
-    Ok((Box::new(TlsStream::Server(stream)), leaf, actor))
+    let connection = UserConnection {
+        is_http2: stream.get_ref().1.alpn_protocol() == Some(http2::ALPN),
+        socket: Box::new(TlsStream::Server(stream)),
+    };
+    Ok((connection, leaf, actor))
 }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
+use cap_std::fs::Dir;
 use mesh_api::kube::SERVICE_ACCOUNT;
 use mesh_api::workload::{
     CURRENT_VALUES, VALUE_BYTES_MAX, VARIABLES_BYTES_MAX, Workload, WorkloadService,
@@ -319,7 +320,7 @@ fn read_directory(paths: &mut PathResolver, path: &Path) -> Result<Values, Strin
     let (mut values, mut bytes) = (Values::new(), 0);
     for (index, entry) in paths
         .directory(path)
-        .and_then(|directory| directory.entries())
+        .and_then(|directory| Dir::from_std_file(directory).entries())
         .map_err(|error| error.to_string())?
         .enumerate()
     {

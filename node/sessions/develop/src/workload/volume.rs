@@ -193,6 +193,7 @@ pub(super) async fn open(
             let open_root = move || {
                 paths
                     .directory(&path)
+                    .map(Dir::from_std_file)
                     .map_err(|error| format!("{}: {error}", path.display()))
             };
             let root = developer.read_files(&volume.path, open_root).await?;

@@ -24,6 +24,7 @@ const IPV6: u8 = 1;
 const DATAGRAMS: u8 = 2;
 const RAW: u8 = 4;
 const NETFILTER: u8 = 8;
+const DIAGNOSTICS: u8 = 16;
 
 /// The longest wait for a request, and the pause after a failed `accept`.
 const WAIT: Duration = Duration::from_secs(1);
@@ -39,6 +40,11 @@ pub(crate) async fn create(directory: &Path, domain: Domain, kind: Type) -> io::
 /// Like [`create`], for a netlink socket of netfilter.
 pub(crate) async fn netfilter(directory: &Path) -> io::Result<Socket> {
     fetch(directory, NETFILTER).await
+}
+
+/// Like [`create`], for a netlink socket of sock_diag(7).
+pub(crate) async fn diagnostics(directory: &Path) -> io::Result<Socket> {
+    fetch(directory, DIAGNOSTICS).await
 }
 
 async fn fetch(directory: &Path, request: u8) -> io::Result<Socket> {
@@ -66,12 +72,10 @@ async fn send(mut stream: UnixStream) -> io::Result<()> {
     } else {
         Domain::IPV6
     };
+    let netlink = Domain::from(libc::AF_NETLINK);
     let (domain, kind, protocol) = match request & !IPV6 {
-        NETFILTER => (
-            Domain::from(libc::AF_NETLINK),
-            Type::RAW,
-            libc::NETLINK_NETFILTER,
-        ),
+        NETFILTER => (netlink, Type::RAW, libc::NETLINK_NETFILTER),
+        DIAGNOSTICS => (netlink, Type::RAW, libc::NETLINK_SOCK_DIAG),
         // Such a socket cannot receive.
         RAW => (domain, Type::RAW, libc::IPPROTO_RAW),
         DATAGRAMS => (domain, Type::DGRAM, 0),

@@ -1,9 +1,13 @@
 //! The networks to which the host has a route other than the default: its subnets, and those of a VPN.
 
 use std::fs;
+use std::io::{self, ErrorKind, Read as _};
 use std::net::{Ipv4Addr, Ipv6Addr};
 
 use ipnet::IpNet;
+use nix::libc;
+use rustix::net::netlink::SocketAddrNetlink;
+use socket2::{Domain, Socket, Type};
 
 use super::rules::PRIVATE_NETWORKS;
 
@@ -12,6 +16,60 @@ const DEFAULT_PREFIX_MAX: u8 = 1;
 
 /// The flag of IPv6 routes that lead nowhere (`RTF_REJECT`).
 const REJECTS: u32 = 0x200;
+
+/// The groups of rtnetlink(7) that announce changes. The kernel removes the IPv4 routes of a link or an address silently.
+const GROUPS: libc::c_int = libc::RTMGRP_LINK
+    | libc::RTMGRP_IPV4_IFADDR
+    | libc::RTMGRP_IPV4_ROUTE
+    | libc::RTMGRP_IPV6_ROUTE;
+
+/// The most notifications that one check discards.
+const NOTIFICATIONS_MAX: usize = 1024;
+
+/// Detects changes of the routes. It reads them only after a notification of the kernel.
+pub(super) struct RouteWatcher {
+    /// Without it, each check reads the routes.
+    notifications: Option<Socket>,
+    /// A notification can precede its change, so the next check reads the routes too.
+    was_notified: bool,
+    routes: Vec<IpNet>,
+}
+
+impl RouteWatcher {
+    pub(super) fn new() -> Self {
+        Self {
+            notifications: subscribe().ok(),
+            was_notified: true,
+            routes: read(),
+        }
+    }
+
+    /// Returns whether the routes have changed since the last call.
+    pub(super) fn has_changed(&mut self) -> bool {
+        let is_notified = self.notifications.as_ref().is_none_or(take_notifications);
+        let was_notified = std::mem::replace(&mut self.was_notified, is_notified);
+        if !is_notified && !was_notified {
+            return false;
+        }
+        let old = std::mem::replace(&mut self.routes, read());
+        old != self.routes
+    }
+}
+
+fn subscribe() -> io::Result<Socket> {
+    let domain = Domain::from(libc::AF_NETLINK);
+    let socket = Socket::new(domain, Type::RAW, Some(libc::NETLINK_ROUTE.into()))?;
+    socket.set_nonblocking(true)?;
+    rustix::net::bind(&socket, &SocketAddrNetlink::new(0, GROUPS.cast_unsigned()))?;
+    Ok(socket)
+}
+
+/// Returns whether there were any. An error counts as one, because it reports that some were lost.
+fn take_notifications(mut socket: &Socket) -> bool {
+    let results = std::iter::repeat_with(|| socket.read(&mut [0]).map_err(|error| error.kind()));
+    let taken = results.take_while(|result| *result != Err(ErrorKind::WouldBlock));
+    taken.take(NOTIFICATIONS_MAX).count() > 0
+}
 
 /// Returns the routes of all tables that concern private addresses, sorted and merged.
 pub(super) fn read() -> Vec<IpNet> {

@@ -18,7 +18,7 @@ use mesh_io::tasks::Tasks;
 use mesh_proto::target::IpProtocol;
 use tokio::sync::{Semaphore, mpsc};
 
-use self::ports::{Binding, Port};
+use self::ports::{Binding, Port, PortReader};
 use self::relay::Program;
 use super::{Side, Sides};
 
@@ -30,7 +30,7 @@ const CONNECTIONS_MAX: usize = 4096;
 
 pub(super) struct Mirrors {
     sides: Sides,
-    init_pid: u32,
+    ports: PortReader,
     /// The session's own TCP listeners in the namespace, which other users of the host must not reach.
     own_ports: Vec<u16>,
     /// By the side on which the mirror listens.
@@ -48,7 +48,7 @@ struct Mirror {
 }
 
 impl Mirrors {
-    pub(super) fn new(
+    pub(super) async fn new(
         sides: Sides,
         init_pid: u32,
         own_ports: Vec<u16>,
@@ -56,8 +56,8 @@ impl Mirrors {
         warnings: mpsc::Sender<String>,
     ) -> Self {
         Self {
+            ports: PortReader::open(&sides.directory, init_pid).await,
             sides,
-            init_pid,
             own_ports,
             open: BTreeMap::new(),
             reported: HashSet::new(),
@@ -69,7 +69,7 @@ impl Mirrors {
 
     /// Opens and closes mirrors to match the ports of programs.
     pub(super) async fn refresh(&mut self) {
-        let Ok(mut programs) = ports::read(self.init_pid).await else {
+        let Ok(mut programs) = self.ports.read().await else {
             return;
         };
         programs.retain(|key, _| !self.open.contains_key(key) && !self.is_excluded(*key));

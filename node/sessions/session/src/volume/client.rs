@@ -3,7 +3,7 @@
 //! Each method sends its request at once, and returns a future of the response. The agent executes requests in order,
 //! so several dependent ones take one round trip.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 use std::convert::Infallible;
 use std::io::{self, ErrorKind};
 use std::path::PathBuf;
@@ -30,6 +30,14 @@ pub(super) const PIECE_BYTES: u32 = 64 << 10;
 
 /// The most entries of one directory.
 const ENTRIES_MAX: usize = 4 << 20;
+
+/// A part of a listing with this many entries may be full. The agent fits at least 223 into one.
+const LARGE_PART_ENTRIES: usize = 200;
+
+/// The unanswered requests for parts of a listing: at first, and after a large part. With two, the end of a small
+/// directory arrives with its entries.
+const PARTS_AHEAD_MIN: usize = 2;
+const PARTS_AHEAD_MAX: usize = 16;
 
 pub(super) struct SftpClient {
     requests: Mutex<Requests>,
@@ -332,10 +340,11 @@ impl RemoteFile {
                 .send(|id| Packet::ReadDir(sftp::ReadDir { id, handle }))
         };
         let mut entries = Vec::new();
-        let mut next = request();
+        let mut requested = VecDeque::new();
+        let mut ahead = PARTS_AHEAD_MIN;
         while entries.len() <= ENTRIES_MAX {
-            // With one request in advance, the end of a small directory arrives with its entries.
-            let packet = std::mem::replace(&mut next, request()).packet().await?;
+            requested.resize_with(ahead, request);
+            let packet = requested.pop_front().ok_or(Errno::EIO)?.packet().await?;
             if is_end(&packet) {
                 return Ok(entries);
             }
@@ -344,6 +353,9 @@ impl RemoteFile {
             };
             if part.files.is_empty() {
                 break;
+            }
+            if part.files.len() >= LARGE_PART_ENTRIES {
+                ahead = PARTS_AHEAD_MAX;
             }
             let files = part.files.into_iter();
             entries.extend(files.map(|file| (file.filename, Attributes::new(&file.attrs))));
@@ -357,6 +369,26 @@ impl Drop for RemoteFile {
         let handle = std::mem::take(&mut self.handle);
         self.client
             .send(|id| Packet::Close(sftp::Close { id, handle }));
+    }
+}
+
+#[cfg(test)]
+impl SftpClient {
+    /// Answers the requests that were sent so far, as one round trip would. Returns whether there were any.
+    pub(super) fn answer_all(&self, mut answer: impl FnMut(Packet) -> Option<Packet>) -> bool {
+        let mut output = self.requests.lock().output.split();
+        let has_requests = !output.is_empty();
+        while let Some(request) = RawPacket::split_from(&mut output).unwrap() {
+            let waiting = self.requests.lock().waiting.remove(&request.id);
+            if let Some((waiting, response)) = waiting.zip(answer(request.decode().unwrap())) {
+                let bytes = encode(response);
+                let _ = waiting.send(RawPacket {
+                    id: request.id,
+                    bytes,
+                });
+            }
+        }
+        has_requests
     }
 }
 

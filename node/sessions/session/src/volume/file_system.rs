@@ -57,9 +57,18 @@ impl FileSystem {
             Some((ino, inodes.version(ino)?))
         };
         loop {
-            if let Some(entry) = self.inodes.lock().look_up(parent, name) {
+            let cached = self.inodes.lock().look_up(parent, name);
+            if let Some(entry) = cached {
+                self.inodes.lock().record_hit(parent);
                 return Ok(entry);
             }
+            if self.inodes.lock().start_repeated_listing(parent) {
+                // After a failure, the entries are examined one by one.
+                let _ = self.list(parent, None).await;
+                self.inodes.lock().end_repeated_listing(parent);
+                continue;
+            }
+            let started = Instant::now();
             let path = self.path_in(parent, name).await?;
             let open = bound(&self.inodes.lock());
             let found = match &open {
@@ -77,6 +86,9 @@ impl FileSystem {
                 })?,
             };
             let mut inodes = self.inodes.lock();
+            if open.is_none() {
+                inodes.record_miss(parent, started);
+            }
             // Otherwise a program has opened the file meanwhile, possibly another version.
             let compared = open.map(|(ino, _)| ino);
             if bound(&inodes).is_none_or(|(ino, _)| Some(ino) == compared) {
@@ -339,6 +351,7 @@ impl FileSystem {
             Some(directory) => directory,
             None => self.client.open_directory(self.path(ino).await?).await?,
         };
+        let started = Instant::now();
         let mut listed = directory.list().await?;
         // Programs append these names to paths, which must stay in the volume.
         listed.retain(|(name, _)| !name.is_empty() && !name.contains(['/', '\0']));
@@ -349,11 +362,12 @@ impl FileSystem {
             .map(|(name, found)| (name.clone(), kind(found)))
             .collect();
         let mut inodes = self.inodes.lock();
+        inodes.record_listing_time(ino, started.elapsed());
         if inodes.changes(ino) == changes {
             let attributes = listed
                 .into_iter()
                 .filter_map(|(name, found)| Some((name, found?)));
-            inodes.set_listing(ino, entries.clone(), attributes.collect());
+            inodes.set_listing(ino, entries.clone(), attributes.collect(), started);
         }
         Ok(entries)
     }
@@ -414,3 +428,6 @@ async fn compare<F: Future<Output = Result<Attributes>>>(
     let is_same = before.is_ok_and(|before| found.is_same_file(&before, &after.unwrap_or(before)));
     Ok((found, is_same))
 }
+
+#[cfg(test)]
+mod tests;

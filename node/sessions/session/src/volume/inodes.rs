@@ -11,6 +11,7 @@ use tokio::time::Instant;
 
 use super::attributes::Attributes;
 use super::client::RemoteFile;
+use super::walk::Walk;
 
 /// The time for which a response of the agent is used.
 pub(super) const CACHE_DURATION: Duration = Duration::from_millis(1500);
@@ -53,6 +54,8 @@ struct Inode {
     link_target: Option<Cached<PathBuf>>,
     /// Counts this mount's changes to the file, or to the entries of the directory.
     changes: u64,
+    /// Of a directory that was listed.
+    walk: Option<Box<Walk>>,
 }
 
 struct Listing {
@@ -88,6 +91,7 @@ impl Inode {
             confirmed_at: Instant::now(),
             link_target: None,
             changes: 0,
+            walk: None,
         }
     }
 
@@ -266,13 +270,21 @@ impl Inodes {
         self.fresh(self.listings.get(&directory)?)?.entries.clone()
     }
 
-    /// Caches a listing, so that a program can examine its entries without further requests.
+    /// Caches a listing that began at `started`, so that a program can examine its entries without further requests.
+    ///
+    /// The listing expires [`CACHE_DURATION`] after its end, because a slow one would otherwise be useless. It does not
+    /// replace attributes that have arrived since its start, which may be newer.
     pub(super) fn set_listing(
         &mut self,
         directory: INodeNo,
         entries: DirectoryEntries,
         mut attributes: HashMap<String, Attributes>,
+        started: Instant,
     ) {
+        // It may contain the file whose replacement or removal has expired the cache.
+        if started < self.valid_from {
+            return;
+        }
         // A listing cannot show whether an open file was replaced, nor the size of its replacement.
         for name in self.open_names() {
             attributes.remove(name);
@@ -281,7 +293,10 @@ impl Inodes {
             let Some(ino) = self.child(directory, name) else {
                 return true;
             };
-            if self.set_attributes(ino, *found).is_ok()
+            let inode = self.inodes.get(&ino);
+            let cached = inode.and_then(|inode| inode.attributes.as_ref());
+            if cached.is_none_or(|cached| cached.at < started)
+                && self.set_attributes(ino, *found).is_ok()
                 && let Some(inode) = self.inodes.get_mut(&ino)
             {
                 inode.confirmed_at = Instant::now();
@@ -295,6 +310,46 @@ impl Inodes {
             attributes,
         };
         self.listings.insert(directory, Cached::new(listing));
+    }
+
+    /// Records how long it took to list a directory, and starts to count its misses.
+    pub(super) fn record_listing_time(&mut self, directory: INodeNo, took: Duration) {
+        if let Some(walk) = self.walk(directory) {
+            walk.record_listing(took);
+        } else if let Some(inode) = self.inodes.get_mut(&directory) {
+            inode.walk = Some(Box::new(Walk::after_listing(took)));
+        }
+    }
+
+    /// Records that the cache has answered a lookup in `directory`.
+    pub(super) fn record_hit(&mut self, directory: INodeNo) {
+        if self.has_fresh_listing(directory)
+            && let Some(walk) = self.walk(directory)
+        {
+            walk.record_hit();
+        }
+    }
+
+    /// Records that the agent has found an entry of `directory`, in a request that began at `started`.
+    pub(super) fn record_miss(&mut self, directory: INodeNo, started: Instant) {
+        // With a fresh listing, the entry is new or has changed, and other entries are still cached.
+        if !self.has_fresh_listing(directory)
+            && let Some(walk) = self.walk(directory)
+        {
+            walk.record_miss(started);
+        }
+    }
+
+    /// Returns whether the caller should list the directory again: see [`Walk`]. Only one caller gets `true`, and it
+    /// must then call [`Self::end_repeated_listing`].
+    pub(super) fn start_repeated_listing(&mut self, directory: INodeNo) -> bool {
+        self.walk(directory).is_some_and(Walk::start_repetition)
+    }
+
+    pub(super) fn end_repeated_listing(&mut self, directory: INodeNo) {
+        if let Some(walk) = self.walk(directory) {
+            walk.end_repetition();
+        }
     }
 
     /// Returns a number that rises with each change by this mount.
@@ -361,6 +416,15 @@ impl Inodes {
         {
             self.expire_all();
         }
+    }
+
+    fn walk(&mut self, directory: INodeNo) -> Option<&mut Walk> {
+        self.inodes.get_mut(&directory)?.walk.as_deref_mut()
+    }
+
+    fn has_fresh_listing(&self, directory: INodeNo) -> bool {
+        let listing = self.listings.get(&directory);
+        listing.is_some_and(|listing| self.is_fresh(listing.at))
     }
 
     fn fresh<'a, T>(&self, cached: &'a Cached<T>) -> Option<&'a T> {

@@ -9,7 +9,7 @@ use mesh_api::expiry::Lifetime;
 use mesh_config::{CredentialFiles, RenewalSettings, ReplacedCertificates};
 use mesh_io::changes::Watcher;
 use mesh_link::renewal::{self, AttemptError, RenewalHistory, Renewer, RenewingNode};
-use mesh_pool::dialer::Dialer;
+use mesh_pool::dialer::PoolDialer;
 use mesh_proto::name::NodeName;
 use mesh_proto::wire::problems::AgentProblem;
 
@@ -24,6 +24,7 @@ pub(crate) async fn run(context: Arc<IdentityContext>, history: RenewalHistory) 
         history,
         clock: context.pool.clock.clone(),
         metrics: context.pool.node_metrics.clone(),
+        hooks: context.pool.hooks.clone(),
         node: RenewingAgent(context),
     };
     renewer.run().await;
@@ -63,7 +64,7 @@ impl RenewingNode for RenewingAgent {
         let mut connections = self.0.pool.connections.count();
         let _ =
             tokio::time::timeout(CONNECTION_WAIT, connections.wait_for(|count| *count > 0)).await;
-        let dialer = Dialer::new(self.0.pool.clone(), signer.clone().into());
+        let dialer = PoolDialer::new(self.0.pool.clone(), signer.clone().into());
         let stream = dialer.connect(renewal::target()).await;
         let stream = stream.map_err(|error| AttemptError::Unreachable(error.to_string()))?;
         renewal::renew(stream, current, &agent.pool.clock).await

@@ -11,12 +11,13 @@ use mesh_api::expiry::Lifetime;
 use mesh_config::AgentSpec;
 use mesh_io::changes::Changes;
 use mesh_io::tasks::Tasks;
+use mesh_link::hooks::DialInfo;
 use mesh_pool::{IncomingStream, OwnerChanges, PoolContext, PoolOwner};
 use mesh_proto::name::ServiceName;
 use mesh_proto::target::Target;
 use mesh_proto::wire::{self, Dial, Members, Protocol, Refused, SERVICES_MAX};
 
-use super::embedded::EmbeddedServices;
+use super::embedded::Listeners;
 use super::health::HealthChecks;
 use super::resume::ResumableStreams;
 use crate::extension::{Accepted, Extensions, Interceptor, Relay, Service, SoleService};
@@ -35,7 +36,7 @@ pub(crate) struct ServeContext {
     /// All services in this process, in their order of precedence. The next two fields are the last of them.
     pub(crate) services: Vec<Arc<dyn Service>>,
     /// The listeners of an application that embeds the agent.
-    pub(super) embedded: Arc<EmbeddedServices>,
+    pub(crate) embedded: Arc<Listeners>,
     pub(super) sole_service: Option<Arc<dyn SoleService>>,
     pub(crate) interceptor: Option<Box<dyn Interceptor>>,
     identity: Arc<IdentityContext>,
@@ -48,9 +49,10 @@ impl ServeContext {
         pool: Arc<PoolContext>,
         identity: Arc<IdentityContext>,
         extensions: Extensions,
+        embedded: Listeners,
         sole_service: Option<Arc<dyn SoleService>>,
     ) -> Arc<Self> {
-        let embedded = Arc::new(EmbeddedServices::default());
+        let embedded = Arc::new(embedded);
         let mut services = extensions.services;
         services.push(embedded.clone());
         if let Some(sole) = &sole_service {
@@ -75,6 +77,15 @@ impl ServeContext {
 
     pub(super) fn config(&self) -> Arc<AgentSpec> {
         self.pool.config()
+    }
+
+    /// Describes a dial to this agent for the program's authorizer.
+    pub(super) fn dial_info(&self, dial: &Dial) -> DialInfo {
+        DialInfo {
+            agent: self.pool.name.clone().into(),
+            target: dial.target.clone(),
+            principal: dial.principal.clone(),
+        }
     }
 
     /// Returns whether `target` names a service that checks the deny list itself.

@@ -37,7 +37,7 @@ pub(super) enum Reached {
 
 /// Why a stream is no longer allowed.
 enum Loss {
-    /// The deny list has its principal.
+    /// The deny list has its principal, or the program's authorizer has denied it.
     Denied(String),
     /// The config no longer allows its target.
     Removed(String),
@@ -51,6 +51,10 @@ pub(super) fn stream_revoked(
 ) -> impl Future<Output = ()> {
     revoked(context, &dial.principal, &dial.trace, move || {
         denied::check_principal(&context.config(), &dial.principal).map_err(Loss::Denied)?;
+        let authorizations = &context.pool.authorizations;
+        authorizations
+            .check_open(|| context.dial_info(dial))
+            .map_err(Loss::Denied)?;
         context
             .targets
             .refuse_alias(dial, IpProtocol::Tcp)
@@ -60,6 +64,14 @@ pub(super) fn stream_revoked(
             Reached::Pipe => Ok(()),
         }
     })
+}
+
+/// Completes when the program's authorizer has denied `dial`. For the stream of a service that makes all other checks itself.
+pub(super) async fn denied_by_program(context: &ServeContext, dial: &Dial) {
+    let authorizations = &context.pool.authorizations;
+    let check = || authorizations.check_open(|| context.dial_info(dial));
+    let why = context.pool.config.first_error(check).await;
+    revocation::log(&dial.principal, dial.trace, &why);
 }
 
 /// Like [`stream_revoked`], for a client of `service.listen`, which has no principal. It has connected to `local`.

@@ -21,9 +21,12 @@ const ADDRESSES_MAX: usize = 16;
 /// The head start of a configured address over the remembered ones.
 const REMEMBERED_DELAY: Duration = Duration::from_secs(2);
 
+/// The head start of a configured address over its alternatives, in which its name is usually resolved.
+const ALTERNATIVE_DELAY: Duration = Duration::from_millis(250);
+
 /// Resolves a name as [`resolve`] does, and adds the result to `resolved`, which all names of one attempt share.
 ///
-/// A remembered name first waits for [`REMEMBERED_DELAY`], and yields only addresses that are not in `resolved` yet,
+/// A [secondary](AddressUse::is_secondary) name waits first, and yields only addresses that are not in `resolved` yet,
 /// because the attempt is already trying those.
 pub(super) async fn resolve_new(
     context: &PoolContext,
@@ -32,20 +35,22 @@ pub(super) async fn resolve_new(
     timeout: Duration,
     resolved: &Mutex<Vec<Remote>>,
 ) -> Result<Vec<Remote>, FailedAttempt> {
-    let is_remembered = usage == AddressUse::Remembered;
-    if is_remembered {
+    let is_secondary = usage.is_secondary();
+    if usage == AddressUse::Remembered {
         tokio::time::sleep(REMEMBERED_DELAY).await;
+    } else if usage == AddressUse::Alternative {
+        tokio::time::sleep(ALTERNATIVE_DELAY).await;
     }
 
     let mut remotes = resolve(context, address, usage, timeout)
         .await
         .map_err(|failed| FailedAttempt {
-            is_remembered,
+            is_secondary,
             ..failed
         })?;
 
     let mut resolved = resolved.lock();
-    remotes.retain(|new| !is_remembered || !resolved.iter().any(|known| known.has_address_of(new)));
+    remotes.retain(|new| !is_secondary || !resolved.iter().any(|known| known.has_address_of(new)));
     resolved.extend(remotes.iter().cloned());
     Ok(remotes)
 }

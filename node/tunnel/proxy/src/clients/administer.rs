@@ -47,36 +47,30 @@ const REQUESTS_MAX: usize = 32;
 /// The maximum number of concurrent requests of one connection.
 const CONNECTION_REQUESTS_MAX: usize = 4;
 
-/// The routes of the admin API, if the node has one, and the limit of all requests.
+/// The routes of the admin API, and the limit of all requests.
 #[derive(Debug)]
 pub(crate) struct AdminApi {
     /// They are set after the proxy has begun to accept connections, because they need its observer.
-    routes: Option<SetOnce<Router>>,
+    routes: SetOnce<Router>,
     requests: Arc<Semaphore>,
 }
 
 impl AdminApi {
-    pub(crate) fn new(has_routes: bool) -> Self {
+    pub(crate) fn new() -> Self {
         Self {
-            routes: has_routes.then(SetOnce::new),
+            routes: SetOnce::new(),
             requests: Arc::new(Semaphore::new(REQUESTS_MAX)),
         }
     }
 
-    pub(crate) fn exists(&self) -> bool {
-        self.routes.is_some()
-    }
-
     pub(crate) fn set_routes(&self, routes: Router) {
-        if let Some(cell) = &self.routes {
-            // The first routes stay.
-            let _ = cell.set(routes);
-        }
+        // The first routes stay.
+        let _ = self.routes.set(routes);
     }
 
-    /// Waits for the routes. Returns `None` if the node has no admin API.
-    async fn routes(&self) -> Option<Router> {
-        Some(self.routes.as_ref()?.wait().await.clone())
+    /// Waits for the routes.
+    async fn routes(&self) -> Router {
+        self.routes.wait().await.clone()
     }
 }
 
@@ -115,11 +109,7 @@ pub(crate) async fn serve(
     inbound: InboundStream<'_>,
 ) {
     let user = caller.to_string();
-    let Some(routes) = admin_api.routes().await else {
-        let what = "this proxy is part of an application without an admin API";
-        inbound.refuse(Reason::Unsupported, what).await;
-        return;
-    };
+    let routes = admin_api.routes().await;
     let _permits = match requests.begin(admin_api) {
         Ok(permits) => permits,
         Err(why) => {
@@ -161,13 +151,10 @@ mod tests {
 
     #[test]
     fn a_request_during_the_start_waits_for_the_routes() {
-        let admin_api = AdminApi::new(true);
-        let mut request = pin!(admin_api.routes().map(|routes| routes.is_some()));
+        let admin_api = AdminApi::new();
+        let mut request = pin!(admin_api.routes().map(drop));
         assert_eq!((&mut request).now_or_never(), None);
         admin_api.set_routes(Router::new());
-        assert_eq!(request.now_or_never(), Some(true));
-
-        let absent = AdminApi::new(false);
-        assert!(matches!(absent.routes().now_or_never(), Some(None)));
+        assert_eq!(request.now_or_never(), Some(()));
     }
 }

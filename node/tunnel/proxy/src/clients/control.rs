@@ -117,12 +117,15 @@ impl AgentServer {
                     "an agent connected but did not become a session"
                 );
                 quic.close(code.code().into(), error.to_string().as_bytes());
+                // The hello may have failed after the registration.
+                self.directory.update_presence(&agent);
                 return;
             }
         };
 
         // Not at the registration: a hello that fails afterwards records no disconnect in place of the removed one.
         self.directory.absent.connected(&agent);
+        self.directory.update_presence(&agent);
         self.directory
             .remember_services(&agent, self.env.clock.unix_time());
 
@@ -186,6 +189,7 @@ impl AgentServer {
         self.directory
             .remember_services(&agent, self.env.clock.unix_time());
         self.directory.changes.notify(&agent);
+        self.directory.update_presence(&agent);
         log_disconnect(&connection, reason);
 
         // The streams of the agent's own dials have ended with the connection, so their tasks end too.

@@ -8,7 +8,7 @@ labels! {
     /// Why a connection ended.
     #[derive(Debug, Clone, Copy, PartialEq, Eq)]
     pub enum DisconnectReason {
-        /// The agent announced that it leaves.
+        /// The agent announced that it leaves, or did not need this connection.
         Left = "left",
         /// This proxy closed it at the end of a drain.
         Drained = "drained",
@@ -33,7 +33,9 @@ labels! {
 impl DisconnectReason {
     pub(crate) fn of(error: &ConnectionError) -> Self {
         match CloseReason::of(error) {
-            CloseReason::Peer(Some(CloseCode::Left | CloseCode::Exited)) => Self::Left,
+            CloseReason::Peer(Some(
+                CloseCode::Left | CloseCode::Exited | CloseCode::Superseded,
+            )) => Self::Left,
             CloseReason::Peer(_) | CloseReason::Refused | CloseReason::AbortedByPeer(_) => {
                 Self::ClosedByAgent
             }

@@ -3,9 +3,10 @@
 use std::sync::Arc;
 
 use mesh_config::CommonConfig;
+use mesh_io::changes::Changes;
 use mesh_io::clock::WallClock;
 use mesh_io::net::Network;
-use mesh_link::hooks::Hooks;
+use mesh_link::hooks::{Authorizations, Hooks, Rounds};
 use mesh_link::observe::metrics::NodeMetrics;
 use mesh_link::quic::endpoint::EndpointParts;
 use mesh_link::targets::AttemptLimits;
@@ -14,7 +15,8 @@ use mesh_quic::random::Random;
 
 use super::metrics::ProxyMetrics;
 
-/// The [`crate::start::ProxyAssembly`] of a running proxy. Its only state is that of the attempts to connect to targets.
+/// The [`crate::start::ProxyAssembly`] of a running proxy. Its only state is that of the attempts to connect to targets,
+/// and of the calls of hooks.
 #[derive(Debug)]
 pub struct Environment {
     pub network: Arc<dyn Network>,
@@ -22,6 +24,10 @@ pub struct Environment {
     pub random: Random,
     pub(crate) attempts: AttemptLimits,
     pub(crate) hooks: Hooks,
+    pub(crate) authorizations: Arc<Authorizations>,
+    pub(crate) rounds: Rounds,
+    /// Notified when an answer of the hook `admit` that is on its way may be outdated.
+    pub(crate) admission_changes: Changes,
     pub metrics: Arc<ProxyMetrics>,
     pub node_metrics: NodeMetrics,
 }

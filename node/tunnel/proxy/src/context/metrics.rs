@@ -182,6 +182,11 @@ labels! {
 }
 
 impl ProxyMetrics {
+    /// The number of connections from agents and from the proxies of other clusters.
+    pub(crate) fn agent_count(&self) -> u64 {
+        u64::try_from(self.agents.get()).unwrap_or(0)
+    }
+
     pub(crate) fn websocket_request(&self, result: WebSocketResult) {
         self.websocket_requests
             .with_label_values(&[result.as_str()])

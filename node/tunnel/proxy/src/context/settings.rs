@@ -205,10 +205,14 @@ impl ProxySettings {
         self.denials.status.now().storage == DenialStorage::Lost
     }
 
-    /// Returns the records that an agent exchanges with this proxy. Only the signer has the whole list.
+    /// Returns the records that an agent exchanges with this proxy. Only the signer has the whole list. If that runs in this
+    /// process, an agent with its name is an ordinary one.
     pub(crate) fn denial_scope(&self, agent: &AgentName) -> Scope {
-        match &self.config().renewal.signer {
-            Some(signer) if signer.as_str() == agent.as_str() => Scope::All,
+        let renewal = &self.config().renewal;
+        match &renewal.signer {
+            Some(signer) if signer.as_str() == agent.as_str() && renewal.serves.is_none() => {
+                Scope::All
+            }
             Some(_) | None => Scope::Signed,
         }
     }

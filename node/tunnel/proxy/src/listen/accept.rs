@@ -79,6 +79,10 @@ enum CertificateHolder {
 
 impl QuicAcceptor {
     /// Accepts the connections of one endpoint until it closes, and then waits for their tasks.
+    ///
+    /// Between two handshakes, every other task of the thread that has work gets a turn. A thread thus accepts as fast
+    /// as its open connections leave it time for. Further clients wait in the endpoint's queue, and are refused if that
+    /// takes too long.
     pub(crate) async fn run(self: Arc<Self>, endpoint: mesh_link::quic::Endpoint) {
         let mut tasks = Tasks::new("quic connection");
         loop {
@@ -96,6 +100,13 @@ impl QuicAcceptor {
             if !incoming.remote_address_validated() && !admission.allows_handshake() {
                 self.metrics.handshakes_retried.inc();
                 incoming.retry();
+                continue;
+            }
+
+            if incoming.is_overdue() {
+                admission.record_overload();
+                self.metrics.refused(HandshakeRefusal::Overloaded);
+                incoming.refuse();
                 continue;
             }
 
@@ -120,6 +131,7 @@ impl QuicAcceptor {
                 drop(slot);
             };
             tasks.spawn(served.instrument(span(remote, PacketTransport::Udp)));
+            tokio::task::yield_now().await;
         }
         tasks.join_all().await;
     }

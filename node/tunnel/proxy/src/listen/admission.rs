@@ -11,6 +11,7 @@
 use std::collections::HashMap;
 use std::num::NonZeroU32;
 use std::sync::Arc;
+use std::time::Duration;
 
 use certs::{Enrolment, Identity, Kind};
 use governor::Quota;
@@ -18,8 +19,16 @@ use mesh_config::{ProxySpec, QuicConfig};
 use mesh_proto::name::Cluster;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::Instant;
 
 use crate::context::rate::{Limiter, limiter};
+use crate::log_target;
+
+/// A proxy counts as overloaded for this time after a client has waited too long for its handshake.
+const OVERLOAD_TIME: Duration = Duration::from_secs(1);
+
+/// An overload is logged again after this time without one.
+const OVERLOAD_PAUSE: Duration = Duration::from_mins(1);
 
 /// The divisor of `quic.connections_max` for clients that need many connections. One user gets one eighth by default.
 /// So do all machines together that share an *enrolment file*, a credential to request a first certificate.
@@ -60,6 +69,8 @@ pub(crate) struct Admission {
     per_user_max: usize,
     /// The number of [`IdentitySlot`]s with each key. The last slot of a key removes its entry.
     by_identity: Mutex<HashMap<String, usize>>,
+    /// When a client last waited too long for its handshake.
+    overloaded_at: Mutex<Option<Instant>>,
 }
 
 /// Counts a connection of an identity until dropped.
@@ -79,6 +90,7 @@ impl Admission {
             per_identity_max: config.connections_per_identity as usize,
             per_user_max: per_user_max(config, spec.has_default_identity_limit),
             by_identity: Mutex::default(),
+            overloaded_at: Mutex::default(),
         }
     }
 
@@ -88,9 +100,23 @@ impl Admission {
         self.rate.0.check().is_ok()
     }
 
-    /// Whether `quic.connections_max` is reached.
+    /// Records that a client is refused because it has waited too long for its handshake.
+    pub(crate) fn record_overload(&self) {
+        let previous = self.overloaded_at.lock().replace(Instant::now());
+        if previous.is_none_or(|at| at.elapsed() > OVERLOAD_PAUSE) {
+            tracing::warn!(
+                target: log_target::PROXY,
+                "refusing some new connections, because more arrive than this proxy has CPU time for; their clients will try again"
+            );
+        }
+    }
+
+    /// Whether `quic.connections_max` is reached, or the proxy is overloaded. Clients that it refuses over UDP must not
+    /// get in over WebSocket, which costs more.
     pub(crate) fn is_full(&self) -> bool {
+        let overloaded_at = *self.overloaded_at.lock();
         self.live.available_permits() == 0
+            || overloaded_at.is_some_and(|at| at.elapsed() < OVERLOAD_TIME)
     }
 
     /// Counts a connection while the permit exists. Returns `None` at the limit.

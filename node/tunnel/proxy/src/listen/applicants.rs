@@ -15,6 +15,7 @@ use std::time::Duration;
 use certs::{Enrolment, ExpiredAgents, Identity, Kind, Subject, format_utc};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use mesh_link::hooks::{DECISION_TIMEOUT, HookError};
 use mesh_link::quic::identity::{self, Purpose};
 use mesh_link::quic::{Connection, RecvStream, SendStream, transport};
 use mesh_link::renewal;
@@ -120,6 +121,24 @@ impl QuicAcceptor {
                 CloseCode::Overloaded,
                 "this certificate has too many connections here",
             );
+        }
+
+        // A renewal would make the certificate of a removed agent look newer than its removal.
+        if let (Purpose::User, Applicant::Expired(agent, _)) = (purpose, applicant) {
+            let hooks = &self.agents.env.hooks;
+            match hooks
+                .check_admission(&agent.name, connection, DECISION_TIMEOUT)
+                .await
+            {
+                Ok(()) => {}
+                Err(HookError::Denied(why)) => return close(CloseCode::Untrusted, &why),
+                Err(HookError::Unavailable(_)) => {
+                    return close(
+                        CloseCode::Overloaded,
+                        "the application cannot decide about agents now",
+                    );
+                }
+            }
         }
 
         if purpose == Purpose::User {

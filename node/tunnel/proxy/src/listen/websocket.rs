@@ -1,24 +1,27 @@
 //! Accepts QUIC connections whose packets travel in a WebSocket, for nodes in networks that block UDP.
 //!
 //! The TCP connection arrives on the proxy's own listener, or on an HTTP ingress (a listener for the visitors of
-//! sites), which hands it over after the upgrade. The WebSocket authenticates no client. It gives access to one QUIC
-//! handshake, as the UDP port does, and the same [`QuicAcceptor`] authenticates and serves the connection.
+//! sites), which hands it over after the upgrade, or on the web server of a program that embeds the proxy. The WebSocket
+//! authenticates no client. It gives access to one QUIC handshake, as the UDP port does, and the same [`QuicAcceptor`]
+//! authenticates and serves the connection.
 //!
 //! | file | contents |
 //! |---|---|
 //! | `port.rs` | the proxy's own TCP listener, which yields its port to an ingress |
+//! | `mounted.rs` | the route in the web server of an embedding program |
 //! | `pending.rs` | the limits on connections that are not authenticated yet |
 //! | `request.rs` | the HTTP upgrade request and its response |
 //! | `connection.rs` | the task of one TCP connection |
 
 mod connection;
+mod mounted;
 mod pending;
 pub(crate) mod port;
 mod request;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 
 use mesh_config::{QuicConfig, WebSocketListen};
 use mesh_io::live::Live;
@@ -55,16 +58,26 @@ const PENDING_MAX: usize = 1024;
 /// An accepted TCP connection, whose client is not authenticated yet.
 #[derive(Debug)]
 pub(crate) struct NodeSocket {
-    socket: Box<dyn Socket>,
     remote: SocketAddr,
-    /// Set if an ingress has answered the request.
-    request: Option<AcceptedRequest>,
+    stage: UpgradeStage,
+}
+
+/// How far the HTTP upgrade has come when the server receives a connection.
+#[derive(Debug)]
+enum UpgradeStage {
+    /// The proxy's own listener has accepted the connection, and has read nothing.
+    Accepted(Box<dyn Socket>),
+    /// The web server of an embedding program has the socket until it has sent the response.
+    Answered(AcceptedRequest),
+    /// An ingress has sent the response.
+    Upgraded(AcceptedRequest, Box<dyn Socket>),
 }
 
 /// The server for QUIC over WebSocket.
 ///
 /// The proxy creates it with [`Self::new`], calls [`Self::bind`] unless an ingress accepts nodes, and spawns
-/// [`Self::run`]. An ingress calls [`Self::answer`] for a node's request, and [`Self::adopt`] after the upgrade.
+/// [`Self::run`]. An ingress calls [`Self::answer`] for a node's request, and [`Self::adopt`] after the upgrade. An
+/// embedding program serves [`Self::routes`].
 ///
 /// Each QUIC connection has an endpoint of its own, and can outlive its WebSocket: the client opens another one, and
 /// names the connection with its [`ConnectionToken`].
@@ -81,8 +94,10 @@ pub struct WebSocketServer {
     quic: Live<ServerConfigs>,
     /// The endpoints of authenticated connections, by the secret with which a client continues one on a new WebSocket.
     endpoints: Mutex<BTreeMap<ConnectionToken, WebSocketEndpoint>>,
-    /// Passes the connections of [`Self::adopt`] to [`Self::run`].
+    /// Passes the connections of [`Self::adopt`] and [`Self::routes`] to [`Self::run`].
     from_ingress: mpsc::Sender<NodeSocket>,
+    /// A mistake in the web server of an embedding program affects every request, so it is logged only once.
+    mount_warning: Once,
 }
 
 impl WebSocketServer {
@@ -96,15 +111,16 @@ impl WebSocketServer {
         quic_addr: SocketAddr,
     ) -> Result<(Arc<Self>, mpsc::Receiver<NodeSocket>), EndpointError> {
         let (from_ingress, receiver) = mpsc::channel(1);
-        let listen = settings.config().transport.websocket_listen;
+        let address = settings.config().transport.websocket_address(quic_addr);
         let server = Self {
-            port: WebSocketPort::new(listen.address(quic_addr), env.network.clone()),
+            port: WebSocketPort::new(address, env.network.clone()),
             tls: Arc::new(certs::unauthenticated_server_config()?),
             quic: Live::new(server_config(
                 quic,
                 &(&settings.config().common.quic).into(),
             )),
             endpoints: Mutex::default(),
+            mount_warning: Once::new(),
             env,
             settings,
             lifecycle,
@@ -135,9 +151,8 @@ impl WebSocketServer {
     /// Takes over a connection from an ingress, after the response to `request`.
     pub async fn adopt(&self, request: AcceptedRequest, socket: Box<dyn Socket>) {
         let node = NodeSocket {
-            socket,
             remote: request.remote,
-            request: Some(request),
+            stage: UpgradeStage::Upgraded(request, socket),
         };
         // Fails only when the proxy ends.
         let _ = self.from_ingress.send(node).await;
@@ -218,11 +233,8 @@ async fn next_socket(port: &WebSocketPort, lifecycle: &Lifecycle) -> NodeSocket 
             Ok(socket) => {
                 // The limits apply by address, so a socket without one is dropped.
                 if let Some(remote) = socket.peer_addr() {
-                    return NodeSocket {
-                        socket,
-                        remote,
-                        request: None,
-                    };
+                    let stage = UpgradeStage::Accepted(socket);
+                    return NodeSocket { remote, stage };
                 }
             }
             Err(error) => {

@@ -48,8 +48,8 @@ const SILENT_RETRY: Duration = Duration::from_secs(1);
 
 /// The endpoints from which this proxy connects to peers.
 pub(super) struct ClientEndpoints {
-    /// The endpoint on which the proxy also listens.
-    pub(super) endpoint: Endpoint,
+    /// The endpoint on which the proxy also listens. Without one, each connection over UDP has a port of its own.
+    pub(super) endpoint: Option<Endpoint>,
     /// The keys of endpoints that accept no connections.
     pub(super) keys: EndpointKeys,
 }
@@ -325,6 +325,12 @@ impl Peers {
         addresses.retain(|address| address != previous);
         addresses.push(previous.to_owned());
 
+        // A URL that was used before comes from the config, also if a reload has removed it since. It may be the only
+        // address of a peer that advertises none.
+        let is_configured = |address: &String| {
+            (address == previous && address.contains('/'))
+                || self.settings.config().peers.contains(address)
+        };
         let with_usage = |address| {
             // Both proxies prefer UDP, so a WebSocket could not replace a UDP connection that still answers.
             let usage = if reason.is_some_and(|reason| {
@@ -332,7 +338,7 @@ impl Peers {
             }) {
                 // Connects over UDP only.
                 AddressUse::ReturnToUdp
-            } else if self.settings.config().peers.contains(&address) {
+            } else if is_configured(&address) {
                 AddressUse::Configured
             } else {
                 AddressUse::Advertised
@@ -361,7 +367,7 @@ impl Peers {
         let parts = self.env.endpoint_parts(&config.common, &endpoints.keys);
         let mut connector = Connector::new(&self.transports, parts, ClientRole::Peer, remote);
         connector.proxy = name;
-        connector.listener = (!from_new_port).then_some(&endpoints.endpoint);
+        connector.listener = endpoints.endpoint.as_ref().filter(|_| !from_new_port);
         let outgoing = connector.connect(until).await?;
         let own = fingerprint(&config.common.credentials);
         let certificates = HandshakeCertificates::new(own, &outgoing.connection);

@@ -68,8 +68,8 @@ const POLL_ADDRESSES_MAX: usize = 4;
 const SEED_ADDRESSES_MAX: usize = 256;
 
 impl Peers {
-    /// Maintains the connections until the proxy ends.
-    pub(crate) async fn run(self: Arc<Self>, endpoint: Endpoint) {
+    /// Maintains the connections until the proxy ends. `endpoint` is the one on which it listens, if any.
+    pub(crate) async fn run(self: Arc<Self>, endpoint: Option<Endpoint>) {
         let endpoints = Arc::new(ClientEndpoints {
             endpoint,
             keys: EndpointKeys::random(&mut self.env.random.generator()),

@@ -115,10 +115,6 @@ impl ServedLimits {
 impl Peers {
     /// Answers the read of a peer with this proxy's report, or refuses it.
     pub(super) async fn serve_read(&self, inbound: InboundStream<'_>, read: &PeerRead) {
-        if !self.users.admin_api.exists() {
-            let what = "it is part of an application without an admin API";
-            return inbound.refuse(Reason::NotAllowed, what).await;
-        }
         let Some(_permits) = self.reads.limits.begin(read) else {
             let what = "it answers too many reads of peers: try again";
             return inbound.refuse(Reason::Overloaded, what).await;

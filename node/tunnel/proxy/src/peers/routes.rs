@@ -213,6 +213,7 @@ impl Peers {
                 return Err(RoutesError::WrongKind(wrong_kind));
             }
 
+            let is_delta = matches!(frame, RoutesFrame::Delta(_));
             let (added_agents, removed_agents) = match &frame {
                 RoutesFrame::Delta(delta) => (names(&delta.added), names(&delta.removed)),
                 RoutesFrame::Rows(rows) => (names(&rows.rows), Vec::new()),
@@ -226,6 +227,7 @@ impl Peers {
             }
             for agent in added_agents {
                 self.directory.changes.notify(&agent);
+                self.directory.update_presence(&agent);
             }
 
             // Notify the holders of idle streams to these agents, because such streams must not delay the exit of an
@@ -241,6 +243,9 @@ impl Peers {
             }
 
             if let Some(applied) = applied {
+                if !is_delta {
+                    self.directory.update_all_presence();
+                }
                 // A starting proxy waits for complete copies before it is ready.
                 routing.copied.notify();
                 let frame = RoutesReaderFrame::Applied(applied);

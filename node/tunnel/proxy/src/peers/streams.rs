@@ -10,7 +10,7 @@
 //! | `Control` for denials | an exchange of deny lists |
 //! | `Find` | whether an agent is connected here |
 //! | `Acme` | this proxy's report about the certificates of sites, which can include private keys |
-//! | `Read` | a report for the admin API ([`super::reads`]), or the shared config ([`super::snapshots`]) |
+//! | `Read` | a report for the admin API ([`super::reads`]), the shared config ([`super::snapshots`]), or a [command](super::commands) |
 //!
 //! The peer forwards a dial for one of its clients. Dials and reads hold a token of the connection (`_in_use`), which
 //! keeps a replaced connection open until they end.
@@ -23,6 +23,7 @@ use mesh_proto::refusal::Reason;
 use mesh_proto::wire::acme::{AcmeQuery, PeerOpening};
 use mesh_proto::wire::{Open, Opened};
 
+use super::commands::Command;
 use super::{Peers, snapshots};
 use crate::directory::peer_links::PeerLink;
 use crate::directory::route_tables::RouteKind;
@@ -54,6 +55,9 @@ impl Peers {
                 // `wants_keys` returns `None` unless the read requests the shared config.
                 if let Some(wants_keys) = snapshots::wants_keys(&read) {
                     return Box::pin(self.snapshots.serve(&link.name, inbound, wants_keys)).await;
+                }
+                if let Some(command) = Command::of(&read) {
+                    return Box::pin(self.commands.serve(inbound, &command)).await;
                 }
                 return Box::pin(self.serve_read(inbound, &read)).await;
             }

@@ -55,7 +55,10 @@ impl ProxyReporter {
                 .filter(|(name, _)| !proxies.contains_key(name))
                 .collect(),
             proxies,
-            signer: signer.map(|name| !self.route(&(&name).into()).holders.is_empty()),
+            signer: signer.map(|name| {
+                self.settings.config().renewal.serves.is_some()
+                    || !self.route(&(&name).into()).holders.is_empty()
+            }),
         }
     }
 

@@ -15,7 +15,8 @@ mod renewal;
 
 use std::sync::Arc;
 
-use mesh_link::hooks::DialInfo;
+use mesh_link::hooks::{DialInfo, OpenDial};
+use mesh_link::renewal as link_renewal;
 use mesh_proto::denials::Scope;
 use mesh_proto::diagnosis::Diagnosis;
 use mesh_proto::grant::{DialScope, MissingGrant, Policy};
@@ -28,6 +29,7 @@ use crate::context::environment::Environment;
 use crate::context::lifecycle::{Lifecycle, Phase};
 use crate::context::settings::ProxySettings;
 use crate::directory::AgentDirectory;
+use crate::directory::members::SharedMembership;
 
 /// The most grants for other sites and ports that a refusal suggests.
 const SUGGESTED_GRANTS_MAX: usize = 3;
@@ -96,6 +98,7 @@ pub(crate) struct AccessControl {
     settings: Arc<ProxySettings>,
     lifecycle: Arc<Lifecycle>,
     directory: Arc<AgentDirectory>,
+    membership: Arc<SharedMembership>,
 }
 
 impl AccessControl {
@@ -104,12 +107,14 @@ impl AccessControl {
         settings: Arc<ProxySettings>,
         lifecycle: Arc<Lifecycle>,
         directory: Arc<AgentDirectory>,
+        membership: Arc<SharedMembership>,
     ) -> Self {
         Self {
             env,
             settings,
             lifecycle,
             directory,
+            membership,
         }
     }
 
@@ -121,7 +126,10 @@ impl AccessControl {
     ) -> Result<Destination, Refusal> {
         // A draining proxy refuses new dials. It still serves those that peers forward (`SearchScope::Here`), because
         // an agent may be connected only to this proxy.
-        if scope == SearchScope::Mesh && self.lifecycle.phase() == Phase::Draining {
+        if scope == SearchScope::Mesh
+            && self.lifecycle.phase() == Phase::Draining
+            && !self.is_from_moving_agent(request)
+        {
             let message = "this proxy is about to leave: try again, and the load balancer will choose another one";
             return Err(Refusal::new(Reason::Draining, message));
         }
@@ -140,18 +148,66 @@ impl AccessControl {
         Ok(destination)
     }
 
+    /// Whether a dial comes from an agent for whose move this draining proxy waits.
+    ///
+    /// In a large fleet, the agent may have no other connection until its turn comes. Without a substitute, the proxy
+    /// waits for no agent, and new streams would only delay its restart.
+    fn is_from_moving_agent(&self, request: &DialRequest) -> bool {
+        matches!(request.entry, DialEntry::Node(_))
+            && matches!(request.principal, Principal::Agent(_))
+            && self.membership.has_substitute()
+    }
+
     /// Lets the hooks of the embedding application authorize a dial.
     pub(super) async fn authorize(&self, request: &DialRequest) -> Result<(), Refusal> {
-        let result = self
-            .env
-            .hooks
-            .authorize_by(request.protocol, || DialInfo {
-                agent: request.agent.clone(),
-                target: request.target.clone(),
-                principal: request.principal.clone(),
-            })
-            .await;
-        result.map_err(|why| Refusal::new(Reason::NotAllowed, why))
+        if !self.is_for_authorizer(request) {
+            return Ok(());
+        }
+        let authorizations = &self.env.authorizations;
+        let info = || self.dial_info(request);
+        let authorized = authorizations.authorize(request.protocol, request.deadline, info);
+        authorized
+            .await
+            .map_err(|(reason, why)| Refusal::new(reason, why))
+    }
+
+    /// Lets the authorizer decide about this dial again, until the result is dropped.
+    pub(super) fn hold(&self, request: &DialRequest) -> Option<Box<OpenDial>> {
+        if !self.is_for_authorizer(request) {
+            return None;
+        }
+        self.env.authorizations.hold(|| self.dial_info(request))
+    }
+
+    /// Returns the reason if the authorizer has denied an open stream since its dial.
+    pub(super) fn check_reauthorized(&self, request: &DialRequest) -> Result<(), String> {
+        let authorizations = &self.env.authorizations;
+        authorizations.check_open(|| self.dial_info(request))
+    }
+
+    /// Whether there is an authorizer that decides about this dial.
+    ///
+    /// Nodes renew their certificates at the program's own signer without it. An authorizer that knows only the program's
+    /// users would otherwise let all certificates expire, long after it was tested.
+    pub(super) fn is_for_authorizer(&self, request: &DialRequest) -> bool {
+        let is_node = || {
+            matches!(request.principal, Principal::Agent(_))
+                || link_renewal::is_proxy(&request.principal)
+        };
+        self.env.authorizations.has_authorizer() && !(self.is_for_own_signer(request) && is_node())
+    }
+
+    /// An agent has several names, and a rule of the program about one of them must cover all.
+    fn dial_info(&self, request: &DialRequest) -> DialInfo {
+        let written = request.agent.clone();
+        DialInfo {
+            agent: match self.resolve(&written) {
+                Some(destination) => destination.canonical(written),
+                None => written,
+            },
+            target: request.target.clone(),
+            principal: request.principal.clone(),
+        }
     }
 
     /// Returns the records of the deny list that an agent may read and add.

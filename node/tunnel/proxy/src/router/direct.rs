@@ -5,8 +5,9 @@
 //! [`Targets`], as an agent does, which resolves the target and connects only to allowed addresses. The allow list is
 //! `proxy.allow` or, for a dial from another cluster, the `allow` of that cluster's `[[trust]]`.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
+use mesh_io::net::pipe;
 use mesh_link::flow::FlowEnd as _;
 use mesh_link::observe::metrics::StreamMeter;
 use mesh_link::targets::{TargetError, Targets};
@@ -15,10 +16,12 @@ use mesh_proto::name::NodeName;
 use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
 use tokio::io::AsyncWriteExt as _;
+use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use super::flow::DialledFlow;
 use super::record::DialRecorder;
+use super::signer::SignerDial;
 use super::stream::open::StreamPath;
 use super::stream::{DirectStream, Stream};
 use super::{DialRequest, Refusal, StreamRoute};
@@ -31,6 +34,8 @@ pub(super) struct DirectConnector {
     env: Arc<Environment>,
     settings: Arc<ProxySettings>,
     recorder: Arc<DialRecorder>,
+    /// Set if the signer runs in this process.
+    pub(super) signer: OnceLock<mpsc::Sender<SignerDial>>,
 }
 
 impl DirectConnector {
@@ -43,7 +48,21 @@ impl DirectConnector {
             env,
             settings,
             recorder,
+            signer: OnceLock::new(),
         }
+    }
+
+    /// Connects to the signer in this process.
+    pub(super) async fn connect_signer(&self, request: &DialRequest) -> Result<Stream, Refusal> {
+        let stopped = || Refusal::new(Reason::Draining, "the signer of this proxy has stopped");
+        let meter = StreamMeter::open(&self.env.node_metrics);
+        let (near, far) = pipe::pair();
+        let signer = self.signer.get().ok_or_else(stopped)?;
+        let queued = signer.send((request.principal.clone(), far)).await;
+        queued.map_err(|_| stopped())?;
+        self.recorder
+            .track(request, StreamPath::Direct(None), &meter, None, ());
+        Ok(Stream::Direct(DirectStream::new(near, meter)))
     }
 
     /// Connects to the target of `request`, and sends `header` first, which is a PROXY protocol header or empty.

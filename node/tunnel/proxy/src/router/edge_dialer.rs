@@ -20,9 +20,11 @@ use super::signer::SignerError;
 use super::stream::Stream;
 use super::stream::open::OpenStream;
 use super::{
-    Attempts, DialEntry, DialRequest, FailedDial, Readmission, Refusal, Router, SearchScope,
-    StreamRoute, StreamWaits,
+    Attempts, DialEntry, DialRequest, FailedDial, Readmission, Router, SearchScope, StreamRoute,
+    StreamWaits,
 };
+use crate::context::metrics::Path;
+use tokio::time::Instant;
 
 /// The versions of everything that decides whether a dial is allowed and which path it takes.
 ///
@@ -171,9 +173,17 @@ impl EdgeDialer {
         self.0.directory.changes.watch()
     }
 
-    /// Lets the hooks of the embedding application authorize a request that reuses a stream.
-    pub fn authorize(&self, request: &DialRequest) -> impl Future<Output = Result<(), Refusal>> {
-        self.0.access.authorize(request)
+    /// Lets the hooks of the embedding application authorize a request that reuses a stream. A refusal is recorded like
+    /// that of a dial.
+    pub async fn authorize(&self, request: &DialRequest) -> Result<(), Box<FailedDial>> {
+        if !self.0.access.is_for_authorizer(request) {
+            return Ok(());
+        }
+        let started = Instant::now();
+        let recorder = &self.0.recorder;
+        let authorized = self.0.access.authorize(request).await;
+        authorized
+            .map_err(|refusal| Box::new(recorder.refuse(request, Path::None, started, refusal)))
     }
 
     /// Whether a client that has used `agent` may stay with it.

@@ -81,8 +81,9 @@ impl DialRecorder {
     ) {
         let open = self.streams.add(request, path, meter, slot);
         let lifecycle = self.lifecycle.clone();
+        let authorized = self.access.hold(request);
         meter.on_end(Box::new(move |totals| {
-            drop(held);
+            drop((held, authorized));
             record_end(&open, totals, &lifecycle);
         }));
     }

@@ -7,7 +7,7 @@
 //! |---|---|---|
 //! | [`Refusal`] | why one check or one hop has failed | the steps inside the router |
 //! | [`FailedDial`] | the whole dial, with its agent, target and trace | the rest of the proxy |
-//! | [`DialError`] | the same, with the message as one text | embedding applications |
+//! | [`DialError`] | the same, with the message as one text | embedding programs |
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use mesh_config::{AliasRule, ListenRange};
 use mesh_link::dial::Resumption;
+use mesh_link::program::DialError;
 use mesh_proto::actor::{Actor, UserAttributes};
 use mesh_proto::diagnosis::Diagnosis;
 use mesh_proto::name::AgentRef;
@@ -223,25 +224,7 @@ impl DialRequest {
     }
 }
 
-/// A failed dial. It has changed nothing at the target, unless the reason is `lost`.
-#[derive(Debug, Clone, thiserror::Error)]
-#[error("cannot reach {target} through agent {agent}: {reason}: {message}")]
-pub struct DialError {
-    /// The agent whose target is dialled.
-    pub agent: AgentRef,
-    /// The target that was dialled.
-    pub target: Target,
-    /// The reason of the failure.
-    pub reason: Reason,
-    /// The reason as a sentence for users, with the remedy.
-    pub message: String,
-    /// Whether the other cluster refused the dial, and not this one.
-    pub by_other_cluster: bool,
-    /// The trace of the dial: its id is in the log of every node that the dial reached.
-    pub trace: TraceContext,
-}
-
-/// A [`DialError`] inside the proxy, with the cause apart from the remedy.
+/// A failed dial, with the cause apart from the remedy. It has changed nothing at the target, unless the reason is `lost`.
 #[derive(Debug, Clone, thiserror::Error)]
 #[error("cannot reach {target} through agent {agent}: {reason}: {diagnosis}")]
 pub struct FailedDial {
@@ -261,22 +244,19 @@ impl FailedDial {
         let operation = format!("cannot reach {} through agent {}", self.target, self.agent);
         self.diagnosis.clone().context(&operation)
     }
+}
 
-    pub(crate) fn into_public(self) -> DialError {
-        DialError {
-            agent: self.agent,
-            target: self.target,
-            reason: self.reason,
-            message: self.diagnosis.to_string(),
-            by_other_cluster: self.by_other_cluster,
-            trace: self.trace,
-        }
+impl From<FailedDial> for DialError {
+    fn from(failed: FailedDial) -> Self {
+        let mut error = Self::new(failed.reason, failed.diagnosis);
+        error.trace = Some(failed.trace.id().to_string());
+        error.of(&failed.agent, &failed.target)
     }
 }
 
 /// Why a check of this proxy, or one hop towards the agent, did not connect the stream.
 #[derive(Debug)]
-pub struct Refusal {
+pub(crate) struct Refusal {
     pub(super) reason: Reason,
     pub(crate) diagnosis: Diagnosis,
     /// The other cluster refused the dial, and not a node of this one.

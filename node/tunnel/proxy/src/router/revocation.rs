@@ -3,11 +3,13 @@
 //! A dial is authorized once, but its stream or UDP flow can outlive the permission. This module repeats the checks of
 //! the dial: the deny list, trust, grants and this proxy's own allow lists. If one fails, the stream or flow ends.
 //!
-//! The authorizer of an embedding application is not called again, because a reload does not change it.
+//! The authorizer of an embedding application is not called here. Its last answer applies, which changes when the
+//! application requests a round (`clients/reauthorize.rs`).
 //!
 //! | what is open | checked by |
 //! |---|---|
 //! | a stream of a user, an agent or another proxy | [`Revoker::stream_revoked`], which its task awaits |
+//! | a stream that the embedding application holds | `dialer.rs` |
 //! | a UDP flow | [`Revoker::flow_revoked`], likewise |
 //! | a connection or request at an ingress | [`Revoker::check_readmitted`], which the ingress calls |
 //!
@@ -82,6 +84,7 @@ impl Revoker {
         request: &DialRequest,
         direct_peer: Option<SocketAddr>,
     ) -> Result<(), String> {
+        self.access.check_reauthorized(request)?;
         match self.check_rights(request)? {
             Destination::Here => self.direct.check(&request.principal, |targets| {
                 targets.check_open(&request.target, direct_peer)
@@ -102,6 +105,8 @@ impl Revoker {
         direct_peer: Option<SocketAddr>,
         client: Readmission,
     ) -> Result<(), String> {
+        // A move of the site or port does not undo a denial of the authorizer.
+        self.access.check_reauthorized(&request)?;
         // `client` has the rule of the current config, and `request` has the one under which the stream was dialled.
         if client.aliases == AliasRule::Forbid {
             self.check_alias(&request)?;
@@ -203,6 +208,7 @@ impl Revoker {
     fn is_kept_for_peer(&self, request: &DialRequest) -> bool {
         if !matches!(request.entry, DialEntry::Peer)
             || self.settings.check_principal(&request.principal).is_err()
+            || self.access.check_reauthorized(request).is_err()
         {
             return false;
         }

@@ -6,9 +6,12 @@
 use bytes::Bytes;
 use http::StatusCode;
 use mesh_api::admin_api::ApiError;
+use mesh_io::net::Socket;
 use mesh_link::renewal;
 use mesh_proto::name::NodeName;
+use mesh_proto::principal::Principal;
 use serde::Serialize;
+use tokio::sync::mpsc;
 
 use super::stream::Stream;
 use super::{DialEntry, DialRequest, FailedDial, Router, SearchScope};
@@ -24,7 +27,17 @@ pub enum SignerError {
     Refused(StatusCode, String),
 }
 
+/// A dial to the signer in this process: the client, and the signer's end of the connection.
+pub(crate) type SignerDial = (Principal, Box<dyn Socket>);
+
 impl Router {
+    /// Returns the receiver of all dials to the signer. Call it once, if the embedding program runs the signer.
+    pub(crate) fn serve_signer_here(&self) -> mpsc::Receiver<SignerDial> {
+        let (sender, dials) = mpsc::channel(1);
+        self.direct.signer.get_or_init(|| sender);
+        dials
+    }
+
     /// Returns the name of the signer, or the error for a request that needs one.
     pub(crate) fn configured_signer(&self) -> Result<NodeName, SignerError> {
         let off = || SignerError::Unavailable("tls.renew is off at this proxy".into());

@@ -14,12 +14,13 @@ use crate::context::settings::ProxySettings;
 use crate::directory::AgentDirectory;
 use crate::directory::members::SharedMembership;
 use crate::ingress::Ingresses;
+use crate::listen;
 use crate::listen::websocket::WebSocketServer;
+use crate::node::ProxyNode;
 use crate::peers::snapshots::Snapshots;
 use crate::router::Router;
-use crate::{Proxy, listen};
 
-/// The parts of a proxy that a reload changes. It stays usable while [`Proxy::shutdown`] runs.
+/// The parts of a proxy that a reload changes. It stays usable while the proxy drains.
 #[derive(Debug)]
 pub struct ProxyReload {
     pub(super) env: Arc<Environment>,
@@ -31,13 +32,12 @@ pub struct ProxyReload {
     quic_addr: SocketAddr,
     keys: EndpointKeys,
     ingresses: Arc<Mutex<Ingresses>>,
-    endpoints: Vec<Endpoint>,
+    endpoints: Arc<Mutex<Vec<Endpoint>>>,
     websocket: Arc<WebSocketServer>,
 }
 
-impl Proxy {
-    #[doc(hidden)]
-    pub fn reload_handle(&self) -> ProxyReload {
+impl ProxyNode {
+    pub(crate) fn reload_handle(&self) -> ProxyReload {
         ProxyReload {
             env: self.env.clone(),
             snapshots: self.reporter.snapshots.clone(),
@@ -100,7 +100,7 @@ impl ProxyReload {
                 own.peer_addresses = quic.peer_advertise.iter().cloned().collect();
             })?;
         }
-        for endpoint in &self.endpoints {
+        for endpoint in &*self.endpoints.lock() {
             endpoint.set_server_config(Some(server.clone()));
         }
         self.websocket.set_server_config(&server, quic);

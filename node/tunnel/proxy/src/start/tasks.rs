@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use mesh_io::tasks::Tasks;
 use mesh_link::connect::Transports;
 use mesh_link::denied;
 use mesh_link::hooks::Hooks;
@@ -12,8 +13,8 @@ use mesh_pool::tunnel::PoolParts;
 use prometheus::Registry;
 use tokio::runtime::Handle;
 
-use crate::Proxy;
 use crate::clients::control::AgentServer;
+use crate::clients::reauthorize;
 use crate::clients::trusted::{enforce_denials, enforce_trust};
 use crate::directory::members;
 use crate::directory::members::GossipDriver;
@@ -24,15 +25,17 @@ use crate::health::sites::SiteMonitor;
 use crate::health::{agent_gauges, agent_problems};
 use crate::listen::accept::QuicAcceptor;
 use crate::listen::admission::Admission;
+use crate::node::{ProxyNode, ProxyTasks};
 use crate::peers::Peers;
 use crate::peers::join::JoinMonitor;
 use crate::peers::reads::ReadServer;
 use crate::tunnels::TunnelContext;
 
-impl Proxy {
+impl ProxyNode {
     /// Accepts QUIC connections on each shard.
     pub(super) fn spawn_acceptors(
-        &mut self,
+        &self,
+        tasks: &mut Tasks,
         links: &Arc<PeerLinks>,
         admission: Arc<Admission>,
         shards: &[Handle],
@@ -68,33 +71,50 @@ impl Proxy {
                 router: self.router.clone(),
                 certificates: self.reporter.certificates.clone(),
                 links: links.clone(),
-                users: self.users.clone(),
                 history: self.reporter.history.clone(),
                 snapshots: self.reporter.snapshots.clone(),
+                commands: self.commands.clone(),
                 reads: ReadServer::new(Box::new(self.reporter.clone())),
             }),
         });
-        for (shard, endpoint) in shards.iter().zip(&self.endpoints) {
-            self.connections
-                .spawn_on(acceptor.clone().run(endpoint.clone()), shard);
+        for (shard, endpoint) in shards.iter().zip(&*self.endpoints.lock()) {
+            tasks.spawn_on(acceptor.clone().run(endpoint.clone()), shard);
         }
         acceptor
     }
 
     /// Runs the edge, which orders the certificates of ingresses with `acme`.
-    pub(super) fn spawn_edge(&mut self) {
+    pub(super) fn spawn_edge(&self, tasks: &mut Tasks) {
         let edge = self.reporter.edge.run();
-        self.background.spawn_until(&self.lifecycle.cut, edge);
+        tasks.spawn_until(&self.lifecycle.cut, edge);
+    }
+
+    /// Ends what an embedding program no longer allows.
+    pub(super) fn spawn_program_tasks(&self, tasks: &mut Tasks) {
+        let cut = &self.lifecycle.cut;
+        let rounds = reauthorize::run(
+            self.env.clone(),
+            self.settings.clone(),
+            self.directory.connections.clone(),
+            self.router.clone(),
+        );
+        tasks.spawn_until(cut, rounds);
+        tasks.spawn_until(cut, self.router.clone().revoke_program_streams());
+        if self.env.hooks.admission.is_some() || self.env.authorizations.has_authorizer() {
+            let links = self.commands.links.clone();
+            tasks.spawn_until(cut, reauthorize::catch_up(self.env.clone(), links));
+        }
     }
 
     /// Watches for stalled streams, revoked trust, peers that differ, missing agents, broken sites, isolation and uneven shares.
     pub(super) fn spawn_monitors(
-        &mut self,
+        &self,
+        tasks: &mut Tasks,
         links: Arc<PeerLinks>,
         isolation: IsolationMonitor,
         state_dir: Option<PathBuf>,
     ) {
-        let (tasks, cut) = (&mut self.background, &self.lifecycle.cut);
+        let cut = &self.lifecycle.cut;
         let (settings, connections) = (self.settings.clone(), self.directory.connections.clone());
         tasks.spawn(self.router.opener.budget.clone().enforce());
         tasks.spawn_until(cut, enforce_trust(settings.clone(), connections.clone()));
@@ -144,9 +164,9 @@ impl Proxy {
     }
 
     /// Publishes or follows the shared config. A reload can begin either.
-    pub(super) fn spawn_snapshots(&mut self, links: Arc<PeerLinks>) {
+    pub(super) fn spawn_snapshots(&self, tasks: &mut Tasks, links: Arc<PeerLinks>) {
         let (reload, snapshots) = (self.reload_handle(), &self.reporter.snapshots);
-        let (tasks, cut) = (&mut self.background, &self.lifecycle.cut);
+        let cut = &self.lifecycle.cut;
         tasks.spawn_until(cut, snapshots.clone().run());
         tasks.spawn_until(cut, reload.follow(links));
         if let Some(state_dir) = self.settings.config().state_dir.clone() {
@@ -155,8 +175,8 @@ impl Proxy {
     }
 
     /// Counts the agents and their problems, and keeps the list of the offline ones.
-    pub(super) fn spawn_agent_records(&mut self) {
-        let (tasks, cut) = (&mut self.background, &self.lifecycle.cut);
+    pub(super) fn spawn_agent_records(&self, tasks: &mut Tasks) {
+        let cut = &self.lifecycle.cut;
         let gauge = self.env.metrics.agent_problems.clone();
         tasks.spawn_until(
             cut,
@@ -181,7 +201,11 @@ impl Proxy {
         }
     }
 
-    pub(super) fn spawn_tunnels(&mut self, shards: &[Handle]) -> Result<(), MetricsError> {
+    pub(super) fn spawn_tunnels(
+        &self,
+        tasks: &mut ProxyTasks,
+        shards: &[Handle],
+    ) -> Result<(), MetricsError> {
         let env = &self.env;
         let context = Arc::new(TunnelContext {
             settings: self.settings.clone(),
@@ -203,23 +227,20 @@ impl Proxy {
                 shards: shards.to_vec(),
             },
         });
-        self.tunnel_tasks.spawn(self.tunnels.clone().run(context));
+        tasks.tunnels.spawn(self.tunnels.clone().run(context));
         if let Some(resources) = &self.reporter.tunnels {
             let runner = env.hooks.tunnels.clone();
             resources.set_runner(runner.unwrap_or_else(|| self.tunnels.clone()));
             let watch = resources.clone().watch(env.random.generator());
-            self.background.spawn(watch);
+            tasks.background.spawn(watch);
         }
         Ok(())
     }
 
     /// Connects to peers, and joins their mesh.
-    pub(super) fn spawn_mesh(&mut self, peers: Arc<Peers>) {
-        let Some(endpoint) = self.endpoints.first() else {
-            return;
-        };
-        let (tasks, cut) = (&mut self.background, &self.lifecycle.cut);
-        tasks.spawn(peers.clone().run(endpoint.clone()));
+    pub(super) fn spawn_mesh(&self, tasks: &mut Tasks, peers: Arc<Peers>) {
+        let cut = &self.lifecycle.cut;
+        tasks.spawn(peers.clone().run(self.endpoints.lock().first().cloned()));
         tasks.spawn(members::run(GossipDriver {
             membership: self.membership.clone(),
             directory: self.directory.clone(),

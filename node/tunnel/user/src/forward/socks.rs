@@ -5,20 +5,18 @@ use std::sync::Arc;
 
 use mesh_config::{AgentSelector, GatewayProtocol};
 use mesh_io::net::Network;
-use mesh_link::gateway::{Gateway, GatewayError, TargetStream};
+use mesh_link::gateway::{self, Gateway, GatewayError, TargetStream};
 use mesh_proto::name::{AgentRef, Cluster, InvalidName};
 use mesh_proto::refusal::Reason;
 use mesh_proto::target::Target;
 use parking_lot::Mutex;
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
-use super::{BindError, Forward, ForwardRemote, Forwarder, bind};
+use super::{ANY_TARGET, BindError, ConnectionRelay, Forward, ForwardRemote, Forwarder, bind};
 use crate::refusals::RefusalThrottle;
 use crate::spec::{InvalidSpec, Local, parse_local};
 use crate::{DialError, Event, Request, UserDialer, UserStream};
-
-/// The remote side in reports, where it is not known yet.
-pub(super) const ANY_TARGET: &str = "any target";
 
 /// `[BIND:]PORT[:AGENT]`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -80,7 +78,7 @@ impl Forwarder {
         let forward = Arc::new(Forward {
             context: self.context.clone(),
             local: local.to_string(),
-            remote: ForwardRemote::Any(Arc::new(port)),
+            remote: ForwardRemote::Any(port.into_relay(self.context.stop.clone())),
             refusals: Arc::default(),
         });
         for listener in listeners {
@@ -90,7 +88,7 @@ impl Forwarder {
     }
 }
 
-pub(super) struct SocksPort {
+struct SocksPort {
     dialer: UserDialer,
     local: String,
     agent: Option<AgentRef>,
@@ -99,6 +97,18 @@ pub(super) struct SocksPort {
 }
 
 impl SocksPort {
+    fn into_relay(self, stop: CancellationToken) -> ConnectionRelay {
+        let port = Arc::new(self);
+        Arc::new(move |socket| {
+            let port = port.clone();
+            let stop = stop.clone();
+            Box::pin(async move {
+                gateway::serve(socket, &port, stop.cancelled()).await;
+                Ok(())
+            })
+        })
+    }
+
     fn refused(&self, class: &'static str, remote: String, reason: &'static str, message: String) {
         let count = self.refusals.lock().count(class, Instant::now());
         if let Some(untold) = count {

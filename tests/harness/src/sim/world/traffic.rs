@@ -4,8 +4,8 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::sync::Arc;
 
+use node::Stream;
 use node::net::{Network as _, Socket};
-use node::proxy::Stream;
 
 use super::{NodeId, World};
 use crate::Result;

@@ -83,8 +83,22 @@ impl State {
         if let Some(tail) = self.tails.get_mut(&id) {
             tail.take_arrived(&mut Source::new(&mut self.proto, &mut self.lanes, id));
         }
+        if let Some(ended) = self.coalescer.readable(id) {
+            self.wake_reader_now(ended);
+        }
+    }
+
+    /// Wakes the reader of a stream, whether or not more of its data follows.
+    pub(super) fn wake_reader_now(&mut self, id: StreamId) {
         if let Some(waker) = self.readers.remove(&id) {
             waker.wake();
+        }
+    }
+
+    /// Wakes the readers that have waited long enough for [further packets](crate::driver::coalesce).
+    pub(in crate::driver) fn wake_ready_readers(&mut self) {
+        while let Some(id) = self.coalescer.pop_ready() {
+            self.wake_reader_now(id);
         }
     }
 

@@ -13,7 +13,7 @@
 
 use std::io::{self, IoSliceMut};
 use std::net::IpAddr;
-use std::sync::MutexGuard;
+use std::sync::{Arc, MutexGuard};
 use std::task::{Context, Poll, ready};
 
 use bytes::BytesMut;
@@ -153,7 +153,7 @@ impl Driver {
         let endpoint = &mut *endpoint;
         // The connection of the last packet, with its handle and its lock. It stays locked, because the next packet
         // probably belongs to it too.
-        let mut current: Option<(usize, &ConnectionInner, MutexGuard<'_, State>)> = None;
+        let mut current: Option<(usize, &Arc<ConnectionInner>, MutexGuard<'_, State>)> = None;
         // The buffer for packets that the endpoint sends itself, such as a refusal or a stateless reset.
         let mut answer = Vec::new();
         for (meta, mut piece) in pieces {
@@ -178,14 +178,14 @@ impl Driver {
                             .is_none_or(|(index, ..)| *index != handle.0)
                         {
                             finish_events(current.take());
-                            current = endpoint.connections.get(handle).map(|connection| {
-                                // The next turn sends the acknowledgements.
-                                connection.wake_driver();
-                                (handle.0, &**connection, connection.lock())
-                            });
+                            let connection = endpoint.connections.get(handle);
+                            current = connection
+                                .map(|connection| (handle.0, connection, connection.lock()));
                         }
-                        if let Some((.., state)) = &mut current {
-                            unless_broken(state, |state| state.receive(now, head, event));
+                        if let Some((_, connection, state)) = &mut current {
+                            unless_broken(state, |state| {
+                                connection.receive(state, now, head, event);
+                            });
                         }
                     }
                     Some(DatagramEvent::NewConnection(incoming)) => {
@@ -193,7 +193,7 @@ impl Driver {
                             let transmit = endpoint.proto.refuse(incoming, &mut answer);
                             respond(socket, &transmit, &answer);
                         } else {
-                            endpoint.incoming.push_back(incoming);
+                            endpoint.incoming.push_back((now, incoming));
                             self.shared.incoming.notify_waiters();
                         }
                     }
@@ -242,14 +242,18 @@ fn is_answerable(meta: &RecvMeta) -> bool {
 }
 
 /// Wakes the tasks of the connection that has received the last packets, if there is one, and unlocks it.
-fn finish_events(served: Option<(usize, &ConnectionInner, MutexGuard<'_, State>)>) {
+fn finish_events(served: Option<(usize, &Arc<ConnectionInner>, MutexGuard<'_, State>)>) {
     if let Some((_, connection, mut state)) = served {
         unless_broken(&mut state, |state| after_packets(connection, state));
+        // The next turn sends the acknowledgements, unless they wait for further packets.
+        if state.coalescer.take_urgent() || state.order.due().is_some() || state.is_broken {
+            connection.wake_driver();
+        }
     }
 }
 
-/// Runs `work` on a connection that is not broken. A panic in `work` marks the connection as broken. The next turn then
-/// discards it, because each connection that receives a packet is queued.
+/// Runs `work` on a connection that is not broken. A panic in `work` marks the connection as broken. [`finish_events`]
+/// then queues it, and the next turn discards it.
 fn unless_broken(state: &mut State, work: impl FnOnce(&mut State)) {
     if !state.is_broken {
         state.is_broken = catch_panic(|| work(state)).is_none();

@@ -1,23 +1,25 @@
 //! Standard input and output as one socket.
 
-use std::io;
+use std::fmt;
+use std::fs::File;
+use std::io::{self, IoSlice};
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use mesh_io::net::Socket;
-use mesh_os::stdio;
-use tokio::fs::File;
-use tokio::io::{AsyncRead, AsyncWrite, Join, ReadBuf};
+use mesh_os::stdio::{self, AsyncInput, AsyncOutput};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::caller::{PipeEvents, SSH_VERSION};
 use crate::terminal::error::CliError;
 
 /// Pipes have no reset, so that only the exit code shows a failure.
-#[derive(Debug)]
 pub(super) struct Pipes {
-    io: Join<File, ClosingFile>,
+    input: AsyncInput,
+    /// `None` after the shutdown, because closing is the only way to end a pipe.
+    output: Option<OpenOutput>,
     /// The output has failed. The input then fails too, because it may never end.
     has_failed: bool,
     /// `None` after the first read.
@@ -25,14 +27,60 @@ pub(super) struct Pipes {
     input_ended: CancellationToken,
 }
 
+struct OpenOutput {
+    /// Writes to `file`.
+    writer: AsyncOutput,
+    file: File,
+    _closed: DropGuard,
+}
+
+/// Takes standard input and output away from the rest of the process, so that the reader notices when
+/// the output is closed.
+pub(super) fn take_standard_io(events: PipeEvents) -> Result<Pipes, CliError> {
+    let take = || Pipes::new(&stdio::stdin()?, stdio::take_stdout()?, events);
+    take()
+        .map_err(|error| CliError::Failed(format!("cannot use standard input and output: {error}")))
+}
+
 impl Pipes {
+    fn new(input: &File, output: File, events: PipeEvents) -> io::Result<Self> {
+        Ok(Self {
+            input: stdio::async_input(input)?,
+            output: Some(OpenOutput {
+                writer: stdio::async_output(&output)?,
+                file: output,
+                _closed: events.output_closed.drop_guard(),
+            }),
+            has_failed: false,
+            is_ssh: Some(events.is_ssh),
+            input_ended: events.input_ended,
+        })
+    }
+
     fn poll_output<T>(
         &mut self,
-        poll: impl FnOnce(Pin<&mut Join<File, ClosingFile>>) -> Poll<io::Result<T>>,
+        poll: impl FnOnce(Pin<&mut AsyncOutput>) -> Poll<io::Result<T>>,
     ) -> Poll<io::Result<T>> {
-        let result = ready!(poll(Pin::new(&mut self.io)));
+        let result = match &mut self.output {
+            Some(output) => ready!(poll(Pin::new(&mut output.writer))),
+            None => Err(io::ErrorKind::BrokenPipe.into()),
+        };
         self.has_failed |= result.is_err();
         Poll::Ready(result)
+    }
+}
+
+impl Drop for Pipes {
+    /// After a failure, the output stays open until the process exits. ssh exits as soon as it closes, which would be
+    /// before the reason is printed.
+    fn drop(&mut self) {
+        std::mem::forget(self.output.take().map(|output| output.file));
+    }
+}
+
+impl fmt::Debug for Pipes {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.debug_struct("Pipes").finish_non_exhaustive()
     }
 }
 
@@ -46,7 +94,7 @@ impl AsyncRead for Pipes {
             return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()));
         }
         let before = buffer.filled().len();
-        ready!(Pin::new(&mut self.io).poll_read(cx, buffer))?;
+        ready!(Pin::new(&mut self.input).poll_read(cx, buffer))?;
         if buffer.filled().len() == before && buffer.remaining() > 0 {
             self.input_ended.cancel();
         }
@@ -68,12 +116,30 @@ impl AsyncWrite for Pipes {
         self.poll_output(|io| io.poll_write(cx, bytes))
     }
 
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        slices: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        self.poll_output(|io| io.poll_write_vectored(cx, slices))
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        true
+    }
+
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.poll_output(|io| io.poll_flush(cx))
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.poll_output(|io| io.poll_shutdown(cx))
+        if self.output.is_some() {
+            ready!(self.poll_output(|io| io.poll_flush(cx)))?;
+        }
+        if let Some(output) = self.output.take() {
+            stdio::close_output(output.file);
+        }
+        Poll::Ready(Ok(()))
     }
 }
 
@@ -89,67 +155,21 @@ impl Socket for Pipes {
     }
 }
 
-/// Takes standard input and output away from the rest of the process, so that the reader notices when
-/// the output is closed.
-pub(super) fn take_standard_io(events: PipeEvents) -> Result<Pipes, CliError> {
-    let take = || io::Result::Ok((stdio::stdin()?, stdio::take_stdout()?));
-    let (input, output) = take().map_err(|error| {
-        CliError::Failed(format!("cannot use standard input and output: {error}"))
-    })?;
-    let output_guard = events.output_closed.drop_guard();
-    let output = ClosingFile(Some((File::from_std(output), output_guard)));
-    Ok(Pipes {
-        io: tokio::io::join(File::from_std(input), output),
-        has_failed: false,
-        is_ssh: Some(events.is_ssh),
-        input_ended: events.input_ended,
-    })
-}
+#[cfg(test)]
+mod tests {
+    use tokio::io::AsyncWriteExt as _;
 
-/// A file that is closed on shutdown, because that is the only way to end a pipe.
-#[derive(Debug)]
-struct ClosingFile(Option<(File, DropGuard)>);
+    use super::*;
 
-impl ClosingFile {
-    fn poll_with<T>(
-        &mut self,
-        poll: impl FnOnce(Pin<&mut File>) -> Poll<io::Result<T>>,
-    ) -> Poll<io::Result<T>> {
-        match &mut self.0 {
-            Some((file, _)) => poll(Pin::new(file)),
-            None => Poll::Ready(Err(io::ErrorKind::BrokenPipe.into())),
-        }
-    }
-}
-
-impl Drop for ClosingFile {
-    /// After a failure, the output stays open until the process exits. ssh exits as soon as it closes, which would be
-    /// before the reason is printed.
-    fn drop(&mut self) {
-        std::mem::forget(self.0.take().map(|(file, _)| file));
-    }
-}
-
-impl AsyncWrite for ClosingFile {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        self.poll_with(|file| file.poll_write(cx, bytes))
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.poll_with(|file| file.poll_flush(cx))
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if self.0.is_some() {
-            ready!(self.poll_with(|file| file.poll_flush(cx)))?;
-        }
-        if let Some((file, _)) = self.0.take() {
-            stdio::close_output(file);
-        }
-        Poll::Ready(Ok(()))
+    #[tokio::test]
+    async fn several_packets_take_one_write() {
+        let input = tempfile::tempfile().unwrap();
+        let output = tempfile::NamedTempFile::new().unwrap();
+        let events = PipeEvents::default();
+        let mut pipes = Pipes::new(&input, output.reopen().unwrap(), events).unwrap();
+        let slices = [b"head", b"body"].map(|slice| IoSlice::new(slice));
+        assert_eq!(pipes.write_vectored(&slices).await.unwrap(), 8);
+        pipes.shutdown().await.unwrap();
+        assert_eq!(std::fs::read(output.path()).unwrap(), b"headbody");
     }
 }

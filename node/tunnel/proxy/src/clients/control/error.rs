@@ -33,9 +33,11 @@ pub(super) enum HelloError {
     /// The client is a proxy of another cluster, and the trust in that cluster has changed since the handshake.
     #[error("it is no longer trusted: {0}")]
     Untrusted(String),
-    /// The deny list has an entry for the client. The string is the reason.
+    /// The deny list has an entry for the client, or the embedding program denies it. The string is the reason.
     #[error("{0}")]
     Denied(String),
+    #[error("the application cannot decide about agents now")]
+    Undecided,
     #[error("its first message is not a hello")]
     NotHello,
     #[error(transparent)]
@@ -67,6 +69,7 @@ impl HelloError {
             }
             Self::Untrusted(_) => (CloseCode::Untrusted, HandshakeRefusal::UnknownAuthority),
             Self::Denied(_) => (CloseCode::Untrusted, HandshakeRefusal::Denied),
+            Self::Undecided => (CloseCode::Overloaded, HandshakeRefusal::Overloaded),
             Self::NotControl | Self::NotHello | Self::Frame(_) | Self::Encode(_) => {
                 (CloseCode::ProtocolError, HandshakeRefusal::Protocol)
             }

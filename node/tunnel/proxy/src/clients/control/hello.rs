@@ -3,7 +3,7 @@
 //!
 //! 1. The agent opens the control stream, and sends `Open::Control` and its hello. A client that only checks the
 //!    connection or measures its round trip gets an answer, and is not registered.
-//! 2. The proxy adds the connection to its directory, so that its own dials find the agent.
+//! 2. Unless an embedding program refuses the agent, the proxy adds the connection to its directory, so that its own dials find the agent.
 //! 3. The proxy announces a [route](mesh_proto::routes) to its peers, and waits briefly for their confirmations.
 //! 4. The proxy answers with `Opened`, its own hello, and the list of all proxies.
 //!
@@ -12,11 +12,13 @@
 use certs::Identity;
 use mesh_config::DuplicateNames;
 use mesh_link::connect::FrameStream;
+use mesh_link::hooks::{DECISION_TIMEOUT, HookError};
 use mesh_link::quic::frames::FrameReader;
 use mesh_link::quic::{Connection, SendStream, transport};
 use mesh_link::trust::Side;
 use mesh_proto::denials::Scope;
 use mesh_proto::name::AgentName;
+use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
 use mesh_proto::wire::{
     AgentFrame, AgentHello, Answer, Open, Opened, ProxyFrame, ProxyHello, Refused,
@@ -55,6 +57,9 @@ impl AgentServer {
             send.write_all(&answer).await?;
             return Err(HelloError::Probe);
         }
+
+        let mut admitted_at = None;
+        self.admit(agent, quic, &mut admitted_at).await?;
         if open.is_check_only() {
             let processes = self.directory.instances(agent).len();
             send.write_all(&check::answer(&self.env, processes)?)
@@ -65,6 +70,8 @@ impl AgentServer {
         let AgentFrame::Hello(hello) = reader.next(&mut recv).await? else {
             return Err(HelloError::NotHello);
         };
+        // The agent decides when its hello arrives, and must not get dials on an outdated answer.
+        self.admit(agent, quic, &mut admitted_at).await?;
         let connections = &self.directory.connections;
         // If the certificate of this connection is denied, the earlier connections of the same process end too.
         trusted::record_agent_successor(&self.settings, connections, agent, hello.instance, quic);
@@ -91,7 +98,7 @@ impl AgentServer {
             quic: quic.clone(),
         });
 
-        // Trust and the deny list may have changed since the handshake. They are checked after the registration, so
+        // Trust, the deny list and the program's decision may have changed meanwhile. They are checked after the registration, so
         // that no change is missed: a later one finds this connection among the registered ones.
         if let Some(cluster) = agent.cluster()
             && let Err(why) = self.settings.trust.verify(&cluster, quic, Side::Client)
@@ -101,6 +108,7 @@ impl AgentServer {
         self.settings
             .check_connection(quic)
             .map_err(HelloError::Denied)?;
+        self.admit(agent, quic, &mut admitted_at).await?;
 
         // Dials go to the newest connection first, so this one changes their result.
         self.directory.changes.notify(agent);
@@ -172,6 +180,35 @@ impl AgentServer {
             site_certificates,
         };
         Ok((control, registration))
+    }
+
+    /// Lets the embedding program decide about an agent of this cluster. Only `[[trust]]` decides about other clusters.
+    ///
+    /// `admitted_at` is the version of `admission_changes` at the last question. While that is current, it does not ask.
+    async fn admit(
+        &self,
+        agent: &AgentName,
+        quic: &Connection,
+        admitted_at: &mut Option<u64>,
+    ) -> Result<(), HelloError> {
+        let version = self.env.admission_changes.version();
+        if admitted_at.replace(version) == Some(version) {
+            return Ok(());
+        }
+        let Some(agent) = agent.node() else {
+            return Ok(());
+        };
+        // The agent should receive the refusal before its own attempt times out.
+        let timeout = DECISION_TIMEOUT.min(self.settings.handshake_timeout() / 2);
+        match self.env.hooks.check_admission(&agent, quic, timeout).await {
+            Ok(()) => Ok(()),
+            Err(HookError::Denied(why)) => {
+                let principal = Principal::Agent(agent);
+                self.router.refusals.record_connection(&principal, &why);
+                Err(HelloError::Denied(why))
+            }
+            Err(HookError::Unavailable(_)) => Err(HelloError::Undecided),
+        }
     }
 
     /// Refuses the agent if another process is connected under its name, here or at a peer. This applies only to

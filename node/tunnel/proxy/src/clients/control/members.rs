@@ -78,7 +78,7 @@ impl AgentServer {
         certificate: Fingerprint,
     ) -> Members {
         let config = self.settings.config();
-        let agents = u64::try_from(self.env.metrics.agents.get()).unwrap_or(0);
+        let agents = self.env.metrics.agent_count();
         let share = share.and_then(AgentName::node);
         let (urls, wait) = share
             .map(|agent| self.share_urls(&agent))

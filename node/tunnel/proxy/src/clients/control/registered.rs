@@ -10,6 +10,9 @@
 //! | this proxy's certificate, its deny list, or the URLs for `mesh share`, may have changed | the same |
 //! | other processes with the agent's identity (*clones*) appear or end | the same |
 //! | this proxy begins to drain | the agent receives `Draining` |
+//!
+//! A change of the mesh and a drain concern all agents. In a large fleet, each connection therefore waits for its own
+//! part of the [`notification_time`].
 
 use std::time::Duration;
 
@@ -28,6 +31,7 @@ use super::{AgentServer, ControlStream};
 use crate::clients::agent_dials;
 use crate::context::disconnect::DisconnectReason;
 use crate::context::lifecycle::Phase;
+use crate::context::spread::notification_time;
 use crate::directory::agent_connection::{AgentConnection, Registration};
 use crate::directory::members::REFRESH_INTERVAL;
 use crate::log_target;
@@ -47,7 +51,9 @@ impl AgentServer {
     ) -> DisconnectReason {
         let connection = &registration.connection;
         let mut drain_begun = self.lifecycle.drain_begun.watch();
-        let mut is_drain_sent = false;
+        let mut has_seen_drain = false;
+        // Whether `Draining` must precede the next `Members` frame.
+        let mut owes_drain = false;
         let mut is_silent = false;
         let mut changes = self.membership.changes();
         let mut config_changes = self.settings.changes();
@@ -59,6 +65,8 @@ impl AgentServer {
         let fraction = self.env.random.generator().random_range(0.5..1.0);
         let refresh_interval = REFRESH_INTERVAL * slowness(quic);
         let mut refresh = Instant::now() + refresh_interval.mul_f64(fraction);
+        // The place of this connection among all that are notified of one event, from 0 to 1.
+        let place = 2.0 * fraction - 1.0;
         // When to send a `Members` frame with the changes, if one is due.
         let mut notify_at: Option<Instant> = None;
 
@@ -82,10 +90,13 @@ impl AgentServer {
             // Waiting for an open tracker would never complete, and `Released` would never be sent.
             debug_assert!(!control.awaits_release || connection.unanswered_dials.is_closed());
 
-            if !is_drain_sent && self.lifecycle.phase() == Phase::Draining {
-                is_drain_sent = true;
-                let notice = self.lifecycle.draining_frame(Duration::ZERO);
-                if self.send(&mut control.send, &notice).await.is_err() {
+            if !has_seen_drain && self.lifecycle.phase() == Phase::Draining {
+                has_seen_drain = true;
+                let delay = self.drain_notification_time().mul_f64(place);
+                if !delay.is_zero() {
+                    owes_drain = true;
+                    notify_at = Some(Instant::now() + delay);
+                } else if self.send_draining(&mut control.send).await.is_err() {
                     return write_failure(quic);
                 }
             }
@@ -124,7 +135,8 @@ impl AgentServer {
                 }
                 () = changes.changed(), if notify_at.is_none() => {
                     // A rollout of proxies causes many changes, which are sent together.
-                    notify_at = Some(Instant::now() + COALESCE_INTERVAL);
+                    let delay = notification_time(self.env.metrics.agent_count()).mul_f64(place);
+                    notify_at = Some(Instant::now() + COALESCE_INTERVAL + delay);
                 }
                 () = control.site_certificates.changed(), if control.sent_wait.is_some() => {
                     if connection.agent.node().is_some_and(|agent| self.share_urls(&agent).1 != control.sent_wait) {
@@ -137,9 +149,14 @@ impl AgentServer {
                     }
                 }
                 () = tokio::time::sleep_until(notify_at.unwrap_or(refresh)) => {
-                    let is_refresh = notify_at.take().is_none();
+                    notify_at = None;
+                    // A notification also serves as the refresh that is due, or constant changes would prevent it.
+                    let is_refresh = Instant::now() >= refresh;
                     if is_refresh {
                         refresh = Instant::now() + refresh_interval;
+                    }
+                    if std::mem::take(&mut owes_drain) && self.send_draining(&mut control.send).await.is_err() {
+                        return write_failure(quic);
                     }
                     connection.quic.count_packets(&self.env.node_metrics);
                     let members = self.next_members(quic, &connection.agent, &mut control, is_refresh);
@@ -173,7 +190,7 @@ impl AgentServer {
                 }
                 // These only wake the loop, which reacts at its top.
                 () = denial_changes.changed() => {}
-                () = drain_begun.changed(), if !is_drain_sent => {}
+                () = drain_begun.changed(), if !has_seen_drain => {}
             }
         }
     }
@@ -257,6 +274,24 @@ impl AgentServer {
         control.awaits_release |= !leaving.accepts_dials();
         control.route = None;
         self.directory.changes.notify(&connection.agent);
+    }
+
+    /// Returns the time over which the agents learn of this proxy's drain. Most of the drain remains for their moves.
+    fn drain_notification_time(&self) -> Duration {
+        let time = notification_time(self.env.metrics.agent_count());
+        match self.lifecycle.drain_until() {
+            // Without a substitute, the proxy does not wait for its agents.
+            Some(until) if !time.is_zero() && self.membership.has_substitute() => {
+                time.min(until.saturating_duration_since(Instant::now()) / 4)
+            }
+            _ => Duration::ZERO,
+        }
+    }
+
+    async fn send_draining(&self, stream: &mut SendStream) -> Result<(), HelloError> {
+        let notice = self.lifecycle.draining_frame(Duration::ZERO);
+        stream.write_all(&self.env.hooks.encode(&notice)?).await?;
+        Ok(())
     }
 
     async fn send(&self, stream: &mut SendStream, frame: &ProxyFrame) -> Result<(), HelloError> {

@@ -1,7 +1,7 @@
 //! The task of one TCP connection that carries QUIC in a WebSocket. [`WebSocketServer::run`] spawns it.
 //!
 //! 1. The task serves TLS, if the client starts it, and the HTTP upgrade. An ingress that hands over a connection has
-//!    already done both.
+//!    already done both. If an embedding program serves the request, the task only waits for the socket.
 //! 2. If the request has the [`ConnectionToken`] of an open QUIC connection, the new WebSocket replaces the old one of
 //!    that connection, and the task ends.
 //! 3. Otherwise the task creates a QUIC endpoint on the WebSocket, and [`QuicAcceptor`] authenticates the client.
@@ -31,7 +31,7 @@ use tracing::Span;
 
 use super::pending::PendingGuard;
 use super::request::ConnectionToken;
-use super::{AcceptedRequest, NodeSocket, WebSocketResult, WebSocketServer};
+use super::{AcceptedRequest, NodeSocket, UpgradeStage, WebSocketResult, WebSocketServer};
 use crate::context::lifecycle::Phase;
 use crate::listen::accept::{AuthenticatedClient, QuicAcceptor};
 
@@ -124,12 +124,17 @@ impl WebSocketServer {
         node: NodeSocket,
         mut pending: PendingGuard,
     ) -> Result<Option<(EndpointGuard<'_>, AuthenticatedClient)>, WebSocketResult> {
-        // `request` is set if an ingress has already answered the upgrade.
-        let upgraded = match node.request {
-            Some(request) => Some((request, node.socket)),
-            None => Box::pin(self.upgrade(node.socket, node.remote, &mut pending))
-                .await
-                .map_err(|_| WebSocketResult::Protocol)?,
+        let upgraded = match node.stage {
+            UpgradeStage::Accepted(socket) => {
+                Box::pin(self.upgrade(socket, node.remote, &mut pending))
+                    .await
+                    .map_err(|_| WebSocketResult::Protocol)?
+            }
+            UpgradeStage::Answered(mut request) => {
+                let socket = self.mounted_socket(&mut request).await;
+                Some((request, socket.map_err(|_| WebSocketResult::Protocol)?))
+            }
+            UpgradeStage::Upgraded(request, socket) => Some((request, socket)),
         };
         let Some((request, socket)) = upgraded else {
             return Ok(None);

@@ -61,7 +61,7 @@ impl WebSocketPort {
         self.bind_locked(&mut self.state())
     }
 
-    pub(super) fn close(&self) {
+    pub(crate) fn close(&self) {
         self.state().listener = None;
     }
 

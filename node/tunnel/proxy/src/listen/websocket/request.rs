@@ -1,7 +1,7 @@
 //! Checks the HTTP request with which a node opens a WebSocket for QUIC, and builds the response.
 //!
-//! The proxy's own listener and the HTTP *ingresses*, the listeners for the visitors of sites, both call
-//! [`WebSocketServer::answer`]. The first matching row applies:
+//! The proxy's own listener, the HTTP *ingresses* (the listeners for the visitors of sites) and the route of an
+//! embedding program all call [`WebSocketServer::answer`]. The first matching row applies:
 //!
 //! | request | status |
 //! |---|---|

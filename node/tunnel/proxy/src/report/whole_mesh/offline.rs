@@ -43,7 +43,7 @@ impl ProxyReporter {
     }
 
     /// Requests from each peer why agents have left it. The next call repeats the requests that have failed.
-    pub(super) async fn learn_reasons(&self) {
+    pub(in crate::report) async fn learn_reasons(&self) {
         let reader = Reader {
             caller: &Caller::Operator(String::new()),
             view: &View::Everything,

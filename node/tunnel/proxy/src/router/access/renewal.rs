@@ -29,6 +29,13 @@ impl AccessControl {
             && matches!(self.resolve(agent), Some(Destination::Agent(name)) if self.signer().as_ref() == Some(&name))
     }
 
+    /// Whether this dials the signer, and the embedding program runs that in this process.
+    pub(in crate::router) fn is_for_own_signer(&self, request: &DialRequest) -> bool {
+        request.protocol == IpProtocol::Tcp
+            && self.is_signer(&request.agent, &request.target)
+            && self.settings.config().renewal.serves.is_some()
+    }
+
     /// Whether a refusal means only that the cluster has no signer, which is optional. The router neither counts nor
     /// logs such a refusal.
     pub(in crate::router) fn lacks_signer(&self, request: &DialRequest, reason: Reason) -> bool {

@@ -14,6 +14,7 @@ use std::sync::{Arc, Weak};
 use mesh_io::slots::{Slot, SlotLimit};
 use mesh_link::drain::{DrainGate, Work};
 use mesh_link::observe::metrics::{StreamMeter, StreamTotals};
+use mesh_link::program::StreamCutter;
 use mesh_link::quic::stall::StreamClient;
 use mesh_proto::name::{AgentRef, Cluster, NodeName};
 use mesh_proto::principal::Principal;
@@ -55,6 +56,8 @@ pub struct OpenStream {
     usage: Mutex<StreamUsage>,
     /// When the next line about this still open stream is due in the access log.
     lines: OpenLines,
+    /// Set if the embedding program holds the stream.
+    pub(in crate::router) cutter: Mutex<Option<StreamCutter>>,
 }
 
 /// The accounting of a stream: which site uses it, and how many of its bytes the ledger has counted.
@@ -170,6 +173,7 @@ impl Streams {
                 is_closed: false,
             }),
             lines: OpenLines::default(),
+            cutter: Mutex::new(None),
         });
 
         // A probe only tests the path, and a request to resume continues a stream that was counted before.
