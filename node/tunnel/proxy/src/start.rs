@@ -191,7 +191,10 @@ impl ProxyNode {
             .first()
             .cloned()
             .unwrap_or_else(Handle::current);
-        let admission = Arc::new(Admission::new(&config));
+        let admission = Arc::new(Admission::new(
+            &config.common.quic,
+            config.has_default_identity_limit,
+        ));
         let (websocket, from_ingress) = WebSocketServer::new(
             env.clone(),
             settings.clone(),

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use certs::{Enrolment, Identity, Kind};
 use governor::Quota;
-use mesh_config::{ProxySpec, QuicConfig};
+use mesh_config::QuicConfig;
 use mesh_proto::name::Cluster;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -80,15 +80,15 @@ pub(crate) struct IdentitySlot<'a> {
 }
 
 impl Admission {
-    pub(crate) fn new(spec: &ProxySpec) -> Self {
-        let config = &spec.common.quic;
+    /// `is_limit_unset` means that the config does not set `quic.connections_per_identity`.
+    pub(crate) fn new(config: &QuicConfig, is_limit_unset: bool) -> Self {
         let connections_max = config.connections_max as usize;
         Self {
             rate: HandshakeRate::new(config.handshakes_per_second),
             connections_max,
             live: Arc::new(Semaphore::new(connections_max)),
             per_identity_max: config.connections_per_identity as usize,
-            per_user_max: per_user_max(config, spec.has_default_identity_limit),
+            per_user_max: per_user_max(config, is_limit_unset),
             by_identity: Mutex::default(),
             overloaded_at: Mutex::default(),
         }
@@ -111,12 +111,12 @@ impl Admission {
         }
     }
 
-    /// Whether `quic.connections_max` is reached, or the proxy is overloaded. Clients that it refuses over UDP must not
-    /// get in over WebSocket, which costs more.
-    pub(crate) fn is_full(&self) -> bool {
+    /// Whether the proxy is below `quic.connections_max`, and is not overloaded. Clients that it refuses over UDP must
+    /// not get in over WebSocket, which costs more.
+    pub(crate) fn has_capacity(&self) -> bool {
         let overloaded_at = *self.overloaded_at.lock();
-        self.live.available_permits() == 0
-            || overloaded_at.is_some_and(|at| at.elapsed() < OVERLOAD_TIME)
+        self.live.available_permits() > 0
+            && overloaded_at.is_none_or(|at| at.elapsed() >= OVERLOAD_TIME)
     }
 
     /// Counts a connection while the permit exists. Returns `None` at the limit.
@@ -196,8 +196,7 @@ fn key_of(identity: &Identity, own: &Cluster) -> String {
     }
 }
 
-/// Returns the most connections of one user. `is_limit_unset` means that the config does not set
-/// `quic.connections_per_identity`.
+/// Returns the most connections of one user.
 ///
 /// By default, a user may get more than a node, because each ssh process has a connection of its own, and Ansible keeps
 /// one for each host.
@@ -214,6 +213,26 @@ fn per_user_max(config: &QuicConfig, is_limit_unset: bool) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_full_or_overloaded_proxy_has_no_capacity() {
+        let config = QuicConfig {
+            connections_max: 1,
+            ..QuicConfig::default()
+        };
+        let admission = Admission::new(&config, true);
+
+        let connection = admission.try_connect();
+        assert!(!admission.has_capacity());
+        drop(connection);
+        assert!(admission.has_capacity());
+
+        admission.record_overload();
+        tokio::time::advance(Duration::from_millis(999)).await;
+        assert!(!admission.has_capacity());
+        tokio::time::advance(Duration::from_millis(1)).await;
+        assert!(admission.has_capacity());
+    }
 
     #[test]
     fn users_get_a_share_unless_a_limit_is_set() {

@@ -189,7 +189,7 @@ impl WebSocketServer {
             return known.ok_or((StatusCode::GONE, "unknown connection"));
         }
 
-        if self.lifecycle.phase() == Phase::Draining || self.admission.is_full() {
+        if self.lifecycle.phase() == Phase::Draining || !self.admission.has_capacity() {
             return Err((
                 StatusCode::SERVICE_UNAVAILABLE,
                 "the proxy accepts no new connections",
