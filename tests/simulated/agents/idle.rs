@@ -6,9 +6,9 @@ use mesh_harness::sim::{Action, Transport, run};
 
 use crate::agents::support::SECOND;
 
-/// Each side sends a keepalive every 5 s, which the other acknowledges, and the proxy sends its view every minute:
-/// 48 packets a minute, and a few more.
-const PACKETS_PER_MINUTE_MAX: u64 = 60;
+/// The agent sends a keepalive every 5 s, which the proxy acknowledges, and the proxy sends its view every minute:
+/// 24 packets a minute, and a few more.
+const PACKETS_PER_MINUTE_MAX: u64 = 30;
 
 #[test]
 fn an_idle_connection_costs_its_keepalives() -> Result {

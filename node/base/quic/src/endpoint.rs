@@ -93,9 +93,10 @@ pub fn server_config(
     limits: &Limits,
     keys: &EndpointKeys,
 ) -> Result<ServerConfigs, NoInitialCipherSuite> {
+    let limits = limits.for_server();
     let other_hosts = Limits {
         mtu_max: limits.mtu_max.min(MTU_OTHER_HOSTS_MAX),
-        ..*limits
+        ..limits
     };
     let crypto = Watched::new(QuicServerConfig::try_from(tls)?);
     let token_key =
@@ -108,7 +109,7 @@ pub fn server_config(
         .incoming_buffer_size_total(HALF_OPEN_TOTAL_BYTES_MAX)
         .migration(true);
     let mut loopback = server.clone();
-    loopback.transport_config(Arc::new(transport(limits)));
+    loopback.transport_config(Arc::new(transport(&limits)));
     Ok(ServerConfigs {
         elsewhere: server,
         loopback,

@@ -1,4 +1,4 @@
-//! Slow timers for a single connection.
+//! The timers of a connection, and slow timers for a single one.
 //!
 //! QUIC applies the smaller idle timeout of both sides, and a server chooses its own before it reads the handshake. So a
 //! client requests slower timers in the only field that the server knows by then: the first connection id.
@@ -13,6 +13,14 @@ use crate::random::Random;
 /// A request has these random bytes, the mark, and the seconds of both timers as big-endian u16.
 const RANDOM_BYTES: usize = 12;
 const MARK: &[u8; 4] = b"slow";
+
+/// Returns the keepalive interval of a server whose client has this one.
+///
+/// Each packet restarts the timers of both sides. With equal intervals, they would expire together, and both sides would
+/// send keepalives. The server therefore waits longer, and only acknowledges those of the client.
+pub(crate) fn server_keepalive(client: Duration) -> Duration {
+    client * 9 / 8
+}
 
 /// The timers of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -44,8 +52,7 @@ impl Timers {
         };
         let time = |bytes| Duration::from_secs(u16::from_be_bytes(bytes).into());
         let idle_timeout = time(idle_timeout).min(idle_timeout_max);
-        // Later than the client's keepalive, so that only one side sends them.
-        let keepalive = (time(keepalive) * 9 / 8)
+        let keepalive = server_keepalive(time(keepalive))
             .min(idle_timeout / 2)
             .max(self.keepalive);
         (idle_timeout > self.idle_timeout).then_some(Self {

@@ -8,7 +8,7 @@ use quinn::{IdleTimeout, MtuDiscoveryConfig, TransportConfig, VarInt};
 use super::congestion;
 pub use super::congestion::Algorithm;
 use super::driver::Connection;
-use crate::timers::Timers;
+use crate::timers::{Timers, server_keepalive};
 
 /// Streams that a side accepts before the hello, and permanently if the peer opens few. quinn allocates memory for
 /// each: 1,000 would cost 116 KiB per idle connection.
@@ -53,6 +53,14 @@ impl Limits {
         Timers {
             keepalive: self.keepalive,
             idle_timeout: self.idle_timeout,
+        }
+    }
+
+    /// Returns these limits for the side that accepts connections.
+    pub(crate) fn for_server(&self) -> Self {
+        Self {
+            keepalive: server_keepalive(self.keepalive),
+            ..*self
         }
     }
 

@@ -121,7 +121,7 @@ pub fn client_config(mut client: ClientConfig, limits: &Limits) -> ClientConfig 
 pub fn server_config(server: &ServerConfigs, limits: &Limits) -> ServerConfigs {
     let mut server = server.elsewhere.clone();
     server
-        .transport_config(transport(limits))
+        .transport_config(transport(&limits.for_server()))
         .max_incoming(1)
         .incoming_buffer_size(MESSAGE_BYTES_MAX as u64)
         .migration(false);
