@@ -18,7 +18,8 @@ const MARK: &[u8; 4] = b"slow";
 ///
 /// Each packet restarts the timers of both sides. With equal intervals, they would expire together, and both sides would
 /// send keepalives. The server therefore waits longer, and only acknowledges those of the client.
-pub(crate) fn server_keepalive(client: Duration) -> Duration {
+#[must_use]
+pub fn server_keepalive(client: Duration) -> Duration {
     client * 9 / 8
 }
 

@@ -26,7 +26,7 @@ use crate::router::extensions::Neighbour;
 use crate::router::stream::open::StreamPath;
 
 /// A connection without an acknowledgement for this time is doubtful. If there are other hops, the client's first bytes
-/// then wait for the answer.
+/// then wait for the answer. That includes most idle connections of agents, whose keepalives acknowledge nothing.
 const QUIET_MAX: Duration = Duration::from_secs(2);
 
 /// The next hop towards an agent.

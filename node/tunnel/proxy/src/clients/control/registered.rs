@@ -21,6 +21,7 @@ use mesh_io::tasks::Tasks;
 use mesh_link::quic::frames::FrameError;
 use mesh_link::quic::{Connection, ReadError, SendStream};
 use mesh_proto::wire::{AgentFrame, Leaving, ProxyFrame, Released};
+use mesh_quic::timers::server_keepalive;
 use rand::RngExt as _;
 use tokio::time::Instant;
 
@@ -78,7 +79,7 @@ impl AgentServer {
             let idle_timeout = quic
                 .granted_timers()
                 .map_or(own.idle_timeout, |timers| timers.idle_timeout);
-            tokio::time::sleep(idle_timeout + own.keepalive)
+            tokio::time::sleep(idle_timeout + server_keepalive(own.keepalive))
         };
         let first_check_at = clone_check.deadline();
         tokio::pin!(clone_check);
