@@ -31,6 +31,7 @@ ADDRESSES = {
     "p1": "10.0.1.11",
     "p2": "10.0.1.12",
     "p3": "10.0.1.13",
+    "p4": "10.0.1.14",
 }
 USERS = {"laptop": "alice", "bob-laptop": "bob"}
 ENVIRONMENT = {"PATH": "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "LC_ALL": "C.UTF-8"}
@@ -109,7 +110,7 @@ class Host:
         return "" if journal.wait() else journal.output()
 
 
-def boot(work: Path, binary: Path, names: list[str], aliases: dict[str, str], *, installed: bool) -> dict[str, Host]:
+def boot(work: Path, binary: Path, names: list[str], *, installed: bool) -> dict[str, Host]:
     """If `installed` is set, the hosts have the package of the mesh from their start."""
     if os.getpid() != 1:
         raise PageError("not in namespaces of its own: start this with tests/guides/run")
@@ -119,8 +120,9 @@ def boot(work: Path, binary: Path, names: list[str], aliases: dict[str, str], *,
         shutil.copytree(REPOSITORY / directory, fixtures / "repository" / directory)
     shutil.copy(binary, fixtures / "mesh")
     (fixtures / "scripts").mkdir()
-    (fixtures / "hosts").write_text("".join(f"{ADDRESSES[aliases.get(name, name)]} {name}\n" for name in ADDRESSES))
-    network = Process(work, ["bash", str(HERE / "network.sh"), str(fixtures)])
+    (fixtures / "hosts").write_text("".join(f"{address} {name}\n" for name, address in ADDRESSES.items()))
+    public_address = ADDRESSES["balancer" if "balancer" in names else "proxy-1"]
+    network = Process(work, ["bash", str(HERE / "network.sh"), str(fixtures), public_address])
     package = unpack(work, binary) if installed else None
     with ThreadPoolExecutor() as pool:
         hosts = list(pool.map(lambda name: Host(work, name, package), names))

@@ -13,11 +13,8 @@ from hosts import ADDRESSES, PATIENCE, REPOSITORY, Host, NotYet, boot
 from page import PageError, Step, read_steps
 from processes import eventually
 
-# The pages that lead to the installation of the guides, and the hosts that have another name there.
-STARTS = {
-    "production": ("docs/start/production.md", {}),
-    "first-use": ("tests/guides/first-use-start.md", {"signer": "proxy-1"}),
-}
+# The page that builds the installation of the guides.
+FLEET = REPOSITORY / "tests/guides/fleet.md"
 PEBBLE = '"https://203.0.113.1:14000/dir"'
 
 
@@ -27,7 +24,6 @@ def main() -> None:
     parser.add_argument("--work", type=Path, required=True, help=argparse.SUPPRESS)
     parser.add_argument("--check", action="store_true", help="only check that each block is marked")
     parser.add_argument("--keep-going", action="store_true", help="continue after a failure, and wait only 5 s")
-    parser.add_argument("--start", choices=STARTS, default="production", help="the installation before a guide")
     parser.add_argument("--timeout", type=int, default=20, help="the seconds to wait for expected output")
     arguments = parser.parse_args()
 
@@ -42,16 +38,11 @@ def main() -> None:
         raise PageError(f"{arguments.page}: no command runs, so the page would pass with any program")
 
     is_guide = arguments.page.resolve().parent.parts[-2:] in (("docs", "guides"), ("docs", "operate"))
-    start_page, aliases = STARTS[arguments.start]
-    setup = read_steps(REPOSITORY / start_page) if is_guide else []
-    for step in steps:
-        step.hosts = list(dict.fromkeys(aliases.get(name, name) for name in step.hosts))
+    setup = read_steps(FLEET) if is_guide else []
     binary = Path(os.environ.get("MESH_TEST_NODE", REPOSITORY / "target/debug/mesh"))
     started = time.monotonic()
     names = sorted({name for step in setup + steps for name in step.hosts})
-    hosts = boot(arguments.work, binary, names, aliases, installed=is_guide)
-    # The tests of the start pages run this step.
-    setup = [step for step in setup if "apt-get install" not in step.text]
+    hosts = boot(arguments.work, binary, names, installed=is_guide)
 
     failures = []
     for step in setup + steps:
@@ -105,6 +96,10 @@ def perform(step: Step, host: Host, timeout: int) -> str:
                 job.wait()
         case _:
             return (start if "background" in step.options else run)(step, text, host, timeout)
+    if step.path.startswith("/etc/mesh/"):
+        # Each node notices the file at another moment, and the balancer may send the next request to any proxy. The
+        # status is ignored, because a page may write an invalid config on purpose.
+        host.as_root("systemctl", "reload", "mesh@*").wait()
     return ""
 
 

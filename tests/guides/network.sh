@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
 # Turns an empty network namespace into the hosts' network, with DNS and an ACME server. Writes their keys to $1.
+# The names below example.com lead to the address $2.
 set -euo pipefail
 cd "$1"
 [[ -z $(ip route) ]]
@@ -10,9 +11,9 @@ echo 1 >/proc/sys/net/ipv4/ip_forward
 for device in all hosts; do echo 0 >/proc/sys/net/ipv4/conf/$device/send_redirects; done
 
 dnsmasq --conf-file=/dev/null --pid-file= --log-facility="$PWD/dns.log" --user=root --no-resolv --no-hosts \
-    --addn-hosts="$PWD/hosts" --local=/#/ --address=/example.com/203.0.113.10 \
+    --addn-hosts="$PWD/hosts" --local=/#/ --address="/example.com/$2" \
     --address=/proxy-2.example.com/203.0.113.11 --address=/b.example.com/example.org/203.0.113.20 \
-    --address=/id.example.com/203.0.113.30 --address=/mesh.example.net/app.example.net/www.example.net/10.0.1.10
+    --address=/id.example.com/203.0.113.30
 
 # The clock of pebble cannot be moved, so its certificates outlast those of hosts whose clocks a test moves.
 certificate() {
@@ -20,7 +21,7 @@ certificate() {
         -subj "/CN=$1" -keyout "$1.key" -out "$1.pem" "${@:2}"
 }
 certificate roots
-names=$(printf 'DNS:%s,' example.com \*.{,apps.,share.,dev.}example.com app.example.net)
+names=$(printf 'DNS:%s,' example.com \*.{,apps.,share.,dev.}example.com)
 certificate web -CA roots.pem -CAkey roots.key -addext basicConstraints=CA:FALSE \
     -addext "subjectAltName=${names}IP:203.0.113.1"
 chmod 644 web.key
