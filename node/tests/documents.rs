@@ -23,7 +23,8 @@ fn text(path: &str) -> String {
 /// The paths of all documents, relative to the root.
 fn documents() -> Vec<String> {
     let mut documents = Vec::new();
-    let mut unread = Vec::from(["", "tests/", "docs/"].map(str::to_owned));
+    let dirs = ["", "benches/", "deploy/", "docs/", "mesh-proto/", "tests/"];
+    let mut unread = Vec::from(dirs.map(str::to_owned));
     while let Some(dir) = unread.pop() {
         for entry in fs::read_dir(root().join(&dir)).unwrap() {
             let entry = entry.unwrap();

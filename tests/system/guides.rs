@@ -5,18 +5,11 @@ use std::path::Path;
 
 use anyhow::ensure;
 use mesh_harness::programs::{command, run};
-use mesh_harness::{Result, binary, depth};
+use mesh_harness::{Result, binary};
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
 
-/// The guides that newcomers follow first. The others continue from the first use only at full depth.
-const FIRST_GUIDES: [&str; 3] = [
-    "docs/guides/access.md",
-    "docs/guides/ssh-and-ports.md",
-    "docs/guides/websites.md",
-];
-
-/// The pages in these directories continue from an installation.
+/// The pages in these directories continue from the fleet.
 const GUIDE_DIRS: [&str; 2] = ["docs/guides", "docs/operate"];
 
 const KUBERNETES: &str = "docs/guides/kubernetes.md";
@@ -38,7 +31,7 @@ pages! {
     first_week: "tests/guides/first-week.md",
     undo: "tests/guides/undo.md",
     fleet: "docs/start/fleet.md",
-    production: "docs/start/production.md",
+    wizard: "docs/start/setup.md",
     access: "docs/guides/access.md",
     certificates: "docs/guides/certificates.md",
     clusters: "docs/guides/clusters.md",
@@ -89,7 +82,7 @@ fn ansible_takes_over_a_fleet() -> Result {
 
 #[test]
 fn first_use_needs_five_commands_and_three_more() -> Result {
-    let page = fs::read_to_string(Path::new(ROOT).join("docs/start/first-use.md"))?;
+    let page = fs::read_to_string(Path::new(ROOT).join("docs/start/setup.md"))?;
     let blocks = page.split("```sh\n# On laptop\n").skip(1);
     let counts: Vec<usize> = blocks
         .filter_map(|rest| rest.split_once("```"))
@@ -98,7 +91,7 @@ fn first_use_needs_five_commands_and_three_more() -> Result {
             commands.filter(|it| !it.trim().is_empty()).count()
         })
         .collect();
-    assert_eq!(counts, [5, 3]);
+    assert_eq!(counts[..2], [5, 3]);
     Ok(())
 }
 
@@ -130,7 +123,7 @@ fn wrong_pages_fail() -> Result {
         ),
     ] {
         fs::write(page.path(), text)?;
-        let (has_passed, output) = run_page(page.path(), "production", 2)?;
+        let (has_passed, output) = run_page(page.path(), 2)?;
         ensure!(!has_passed, "{text}\n{output}");
         ensure!(output.contains(reason), "{text}\n{output}");
     }
@@ -138,27 +131,19 @@ fn wrong_pages_fail() -> Result {
 }
 
 fn follow(page: &str) -> Result {
-    let mut starts = vec!["production"];
-    let is_guide = GUIDE_DIRS.iter().any(|dir| page.starts_with(dir));
-    if depth(FIRST_GUIDES.contains(&page), is_guide) {
-        starts.push("first-use");
-    }
-    for start in starts {
-        let (has_passed, output) = run_page(Path::new(page), start, 60)?;
-        ensure!(has_passed, "--start {start}\n{output}");
-    }
+    let (has_passed, output) = run_page(Path::new(page), 60)?;
+    ensure!(has_passed, "{output}");
     Ok(())
 }
 
 /// Returns whether the page has passed, and the output.
 ///
 /// Each step has a time limit of its own, which may be longer than that of [`run`].
-fn run_page(page: &Path, start: &str, timeout_secs: u32) -> Result<(bool, String)> {
+fn run_page(page: &Path, timeout_secs: u32) -> Result<(bool, String)> {
     let output = command("bash")?
         .current_dir(ROOT)
         .env("MESH_TEST_NODE", binary::path()?)
         .args(["tests/guides/run", "--timeout", &timeout_secs.to_string()])
-        .args(["--start", start])
         .arg(page)
         .output()?;
     let text = [output.stdout, output.stderr].concat();

@@ -29,6 +29,20 @@ pub(crate) fn commands(path: &str, heading: &str) -> Result<Vec<String>> {
     Ok(blocks)
 }
 
+/// Returns the script that installs the signer, for one machine that also has the CA and the proxy.
+pub(crate) fn signer_script() -> Result<String> {
+    let blocks = commands("docs/guides/certificates.md", "## Run a signer")?.join("\n");
+    let lines = blocks.lines().map(|line| {
+        if line.starts_with("scp ") {
+            "cp certs/ca.pem certs/ca.key certs/lifetimes.toml ."
+        } else {
+            line
+        }
+    });
+    let script = lines.collect::<Vec<_>>().join("\n");
+    Ok(format!("set -e\n{script}").replace("proxy.example.com", "127.0.0.1:7443"))
+}
+
 /// Writes an executable script.
 pub(crate) fn program(path: &Path, text: &str) -> Result {
     fs::write(path, text)?;

@@ -6,6 +6,7 @@ use anyhow::Context as _;
 use mesh_harness::Result;
 use mesh_harness::machine::Machine;
 
+use super::manual;
 use super::systemd::checkout;
 
 /// For each node, the arguments of `certs bundle` and its name.
@@ -28,11 +29,6 @@ fn set_day(machine: &Machine, day: u32) -> Result {
 
 #[test]
 fn installed_nodes_restart_after_two_expiries() -> Result {
-    let manual = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/start/install.md");
-    let manual = fs::read_to_string(manual)?;
-    let (_, section) = manual.split_once("### The signer").context("no section")?;
-    let signer = section.split("```\n").nth(1).context("no commands")?;
-
     let checkout = checkout()?;
     let machine = Machine::boot(checkout.path())?;
     let run = |block: &str| -> Result {
@@ -66,7 +62,7 @@ fn installed_nodes_restart_after_two_expiries() -> Result {
         ))?;
         run(&format!("systemctl enable --now mesh@{name}"))?;
     }
-    run(signer)?;
+    machine.must(&manual::signer_script()?)?;
     run("mesh certs lifetimes --dir /var/lib/mesh-signer --agent-days 30 --proxy-days 30")?;
     let status = "mesh status --admin unix:/run/mesh/proxy-1/admin.sock";
     let connected = format!("{status} | grep 'agents 2 ' && {status} --check");

@@ -9,6 +9,8 @@ use mesh_harness::pki::overdue_join_file;
 use mesh_harness::{Result, binary};
 use tempfile::TempDir;
 
+use super::manual;
+
 /// A directory with the files that the installation needs: `deploy/` and the built binary.
 pub(crate) fn checkout() -> Result<TempDir> {
     let dir = tempfile::Builder::new()
@@ -46,18 +48,12 @@ fn documented_exposure() -> Result<String> {
     Ok(after.split(' ').next().unwrap_or_default().to_owned())
 }
 
-/// Follows docs/start/install.md: the signer renews an agent's read-only join file into its state directory.
+/// Follows the manual: the signer renews an agent's read-only join file into its state directory.
 fn signer_renews_a_join_file(machine: &Machine, dir: &Path) -> Result {
-    let manual = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/start/install.md");
-    let text = fs::read_to_string(manual)?;
-    let (_, section) = text.split_once("### The signer").context("no section")?;
     let authority = certs::Authority::load(&dir.join("certs"))?;
     let join = overdue_join_file(&authority, "a2", "127.0.0.1:7443")?;
     fs::write(dir.join("a2.join"), join)?;
-    let block = section.split("```\n").nth(1).context("no commands")?;
-    for line in block.lines() {
-        machine.must(&line.replace("proxy.example.com", "127.0.0.1:7443"))?;
-    }
+    machine.must(&manual::signer_script()?)?;
     fs::write(dir.join("a2.toml"), "join = \"a2.join\"\n")?;
     machine.must("install -m 640 -g mesh a2.toml a2.join /etc/mesh && systemctl start mesh@a2")?;
     machine.until("ls /var/lib/mesh/a2/renewed-*.join")?;

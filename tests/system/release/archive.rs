@@ -28,7 +28,7 @@ fn archive_installs_without_the_repository() -> Result {
     let machine = Machine::boot(archive.path())?;
     machine.must("deploy/install ./mesh")?;
     machine.must("cmp mesh /usr/bin/mesh && systemctl cat mesh@a1 mesh-signer")?;
-    machine.must("test -s docs/start/production.md")?;
+    machine.must("test -s docs/start/setup.md")?;
     for file in [
         "prometheus/alerts.yml",
         "grafana/mesh.json",

@@ -1,4 +1,4 @@
-//! The workload API, between a developer session and an agent: its documents and limits. See docs/internals/wire.md.
+//! The workload API, between a developer session and an agent: its documents and limits. See mesh-proto/WIRE.md.
 
 mod name;
 pub mod names;

@@ -1,4 +1,4 @@
-//! SFTP version 3, which carries volumes: limits, errors and paths. russh-sftp provides the packets. See docs/internals/wire.md.
+//! SFTP version 3, which carries volumes: limits, errors and paths. russh-sftp provides the packets. See mesh-proto/WIRE.md.
 //!
 //! This crate is a part of `node`, and only what `node` re-exports is stable.
 

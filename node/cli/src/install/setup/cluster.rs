@@ -343,7 +343,7 @@ fn add_signer(
     plan.next += &format!(
         "\nThe CA key is on this host, in {dir}.\n{readers}\n\
          To back it up, copy {AUTHORITY_CERT_FILE}, {AUTHORITY_KEY_FILE} and any lifetimes.toml from there to a private place.\n\
-         To keep it elsewhere, run the signer on another host and delete the directory: see docs/start/production.md.\n\n"
+         To keep it elsewhere, run the signer on another host and delete the directory: see docs/start/setup.md.\n\n"
     );
     Ok(())
 }

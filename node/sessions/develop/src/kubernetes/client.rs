@@ -1,6 +1,6 @@
 //! Sends requests to the API server, as the pod's service account.
 //!
-//! The crate `kube` is not used, because of its build time: see docs/internals/performance.md.
+//! The crate `kube` is not used, because of its build time: see benches/NOTES.md.
 
 use std::io;
 use std::sync::Arc;

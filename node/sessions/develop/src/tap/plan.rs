@@ -1,4 +1,4 @@
-//! The documents between an agent and a tap, each a line of JSON. See docs/internals/wire.md.
+//! The documents between an agent and a tap, each a line of JSON. See mesh-proto/WIRE.md.
 
 use std::io;
 use std::net::IpAddr;

@@ -2,7 +2,7 @@
 //!
 //! Such a stream is either a [lane](super), which continues the data of a bidirectional stream to give it a further
 //! flow-control window, or a permit to open lanes. Its header has a kind (1 byte), the id of the bidirectional stream
-//! (8 bytes) and a number (8 bytes), in big-endian order. See "Lanes" in docs/internals/wire.md.
+//! (8 bytes) and a number (8 bytes), in big-endian order. See "Lanes" in mesh-proto/WIRE.md.
 
 use bytes::{Buf as _, BufMut as _};
 use quinn::{Dir, StreamId, VarInt};
