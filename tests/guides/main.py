@@ -97,9 +97,8 @@ def perform(step: Step, host: Host, timeout: int) -> str:
         case _:
             return (start if "background" in step.options else run)(step, text, host, timeout)
     if step.path.startswith("/etc/mesh/"):
-        # Each node notices the file at another moment, and the balancer may send the next request to any proxy. The
-        # status is ignored, because a page may write an invalid config on purpose.
-        host.as_root("systemctl", "reload", "mesh@*").wait()
+        # Each node notices the file at another moment, and the balancer may send the next request to any proxy.
+        host.as_root("bash", "/fixtures/repository/tests/guides/reload.sh").must()
     return ""
 
 
