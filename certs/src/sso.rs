@@ -39,7 +39,7 @@ pub struct AuthorityPin(KeyDigest);
 
 /// A text that is not an [`AuthorityPin`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("write sha256: and 64 hexadecimal digits, as `mesh setup sso` prints them")]
+#[error("write sha256: and 64 hexadecimal digits, as the signer logs them")]
 pub struct InvalidPin;
 
 impl AuthorityPin {

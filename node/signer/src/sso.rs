@@ -138,19 +138,14 @@ impl Service for SsoEndpoint {
         sso::SERVICE.parse().ok().filter(|_| self.is_enabled())
     }
 
-    /// Logs what the operator must register at the provider, and give to jobs.
     fn on_started(&self) {
-        let config = self.agent.config();
-        let keys = &config.keys.sso;
-        if keys.is_enabled() {
-            let pin = certs::sso::pin(&self.service.authority);
-            let redirect = keys.redirect.address(&pin);
-            tracing::info!(target: log_target::SIGNER, redirect, ca = %pin, "single sign-on is enabled");
-        }
+        self.log_registration(None, &self.agent.config());
     }
 
     fn on_reload(&self, new: &AgentSpec) {
-        warn_of_renaming(&self.agent.config(), new);
+        let old = self.agent.config();
+        warn_of_renaming(&old, new);
+        self.log_registration(Some(&old), new);
     }
 }
 
@@ -279,6 +274,20 @@ struct Upgrade {
 }
 
 impl SsoEndpoint {
+    /// Logs what the operator must register at the provider and give to jobs, unless `old` had the same values.
+    fn log_registration(&self, old: Option<&AgentSpec>, new: &AgentSpec) {
+        let pin = certs::sso::pin(&self.service.authority);
+        let redirect_of = |spec: &AgentSpec| {
+            let keys = &spec.keys.sso;
+            keys.is_enabled().then(|| keys.redirect.address(&pin))
+        };
+        if let Some(redirect) = redirect_of(new)
+            && old.and_then(redirect_of).as_ref() != Some(&redirect)
+        {
+            tracing::info!(target: log_target::SIGNER, redirect, ca = %pin, "single sign-on is enabled");
+        }
+    }
+
     fn is_enabled(&self) -> bool {
         self.agent.config().keys.sso.is_enabled()
     }

@@ -33,7 +33,6 @@ const COMMANDS_BY_FEATURE: &[(&[&str], Feature)] = &[
 const FEATURE_TEXTS: &[(Feature, &str, &str)] = &[
     (Feature::Proxy, "Set up this host as a proxy or an agent, or publish a site", "Set up this host as an agent"),
     (Feature::Proxy, "running a proxy or an agent", "running an agent"),
-    (Feature::Proxy, "as `mesh setup sso` prints it", "as its operator gives it to you"),
     (Feature::Proxy, "\n  mesh config init proxy --join proxy-1.join --output proxy.toml", ""),
     (Feature::Proxy, "\n  mesh config init proxy --production --name p1 --include conf.d --output /etc/mesh/p1.toml", ""),
     (Feature::Proxy, "--config /etc/mesh/proxy-1.toml", "--config agent.toml"),

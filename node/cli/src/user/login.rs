@@ -63,7 +63,7 @@ pub(crate) struct LoginArgs {
     /// next to alice.key and ca.pem.
     #[arg(value_name = "ADDRESS|FILE", group = "action")]
     file: Option<PathBuf>,
-    /// Trust only the cluster with this CA, as `mesh setup sso` prints it, instead of the address's HTTPS certificate.
+    /// Trust only the cluster with this CA, as the signer logs it, instead of the address's HTTPS certificate.
     #[arg(long, value_name = "sha256:HEX", group = "sso")]
     ca: Option<AuthorityPin>,
     /// Log in with a code that you enter on another device.

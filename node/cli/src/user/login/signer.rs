@@ -38,7 +38,7 @@ use crate::terminal::error::{CliError, failed};
 use crate::terminal::print::remark;
 use crate::terminal::program::PROGRAM;
 
-const PIN_REMEDY: &str = "add --ca sha256:HEX, which `mesh setup sso` prints for the operator";
+const PIN_REMEDY: &str = "add --ca sha256:HEX, which the operator finds in the signer's log";
 
 /// The verified way to the signer of one cluster.
 pub(super) struct Signer {

@@ -136,7 +136,7 @@ impl Snapshots {
         let (why, remedy) = match self.links.best(source).map(|link| link.snapshot_report()) {
             None => (
                 "is not connected".to_owned(),
-                "start it, or check the name in proxy.follow and its address in `mesh peers`; if it is lost, run `mesh setup source` at one follower",
+                "start it, or check the name in proxy.follow and its address in `mesh peers`; if it is lost, make one follower the source: see docs/reference/follow.md#another-source",
             ),
             // The source is connected, and its report has not arrived yet.
             Some(None) => return None,
