@@ -53,9 +53,10 @@ fn config(fleet: &Fleet) -> Result<String> {
         let metrics = fleet.proxies[index].metrics;
         format!("- {{ url: 'http://{metrics}/discovery', refresh_interval: 1s }}")
     };
-    let urls = format!("{}\n      {}", url(0), url(1));
     let job = job
-        .replace("- url: http://203.0.113.10:7481/discovery", &urls)
+        .replace("- url: http://p1:7481/discovery", &url(0))
+        .replace("- url: http://p2:7481/discovery", &url(1))
+        .replace("      - url: http://p3:7481/discovery\n", "")
         .replace("proxy.example.com:8123", &fleet.proxies[0].http.to_string())
         .replace("mesh-scrape.pem", "ca.pem")
         .replace("/etc/prometheus/", "");

@@ -20,7 +20,6 @@ use tokio::time::{Instant, timeout};
 use tokio_rustls::rustls::{self, CertificateError};
 
 use super::address::LoginAddress;
-use crate::terminal::program::PROGRAM;
 
 /// The time limit of one request. The signer's own limit passes first, because its answer has the cause.
 const REQUEST_TIMEOUT: Duration = EXCHANGE_TIMEOUT.saturating_add(Duration::from_secs(5));
@@ -170,7 +169,7 @@ impl Site {
 
     fn missing(&self, answer: &str) -> RequestError {
         RequestError::Failed(format!(
-            "{} offers no single sign-on at {PATH} ({answer}): check the address, or ask the operator to run `{PROGRAM} setup sso`",
+            "{} offers no single sign-on at {PATH} ({answer}): check the address, or ask the operator to set it up",
             self.address
         ))
     }
