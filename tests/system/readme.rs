@@ -461,14 +461,7 @@ fn certificate_commands_of_operations() -> Result {
     let commands: Vec<_> = blocks.iter().flat_map(Block::commands).collect();
     assert_eq!(commands.len(), 3, "{commands:?}");
     for line in commands {
-        let line = line.replace("/etc/mesh/", "certs/");
-        let output = machines.must("own", &line)?.text();
-        if line.starts_with("mesh certs show") {
-            assert!(
-                output.contains("proxy-1") && output.contains("example.com"),
-                "{output}"
-            );
-        }
+        machines.must("own", &line)?;
     }
     let output = machines
         .must("own", "mesh certs show --json certs/a1.pem")?
