@@ -367,7 +367,7 @@ fn peers_text(peers: &[Peer]) -> String {
             let (name, parts) = (&peer.name, peer.config_differs.join(" and "));
             let _ = writeln!(
                 text,
-                "the {parts} of {name} differ from this proxy's: compare `{PROGRAM} config show` on both"
+                "the {parts} of {name} differ from this proxy's: compare `{PROGRAM} config show --config FILE` on both"
             );
         }
     }
