@@ -11,9 +11,10 @@ use super::{Case, Served};
 use crate::process::{Process, find};
 use crate::subjects::fronts::{PATH, RunningFront, site_name};
 
-/// The warm-up, and its extension for the handshake of each client.
+/// The warm-up, and its extension for the handshake of each client. If the warm-up ends before all clients have
+/// connected, h2load reports too low a rate, or never exits.
 const WARM_UP: Duration = Duration::from_millis(300);
-const HANDSHAKE: Duration = Duration::from_millis(2);
+const HANDSHAKE: Duration = Duration::from_millis(8);
 
 /// CPU time is measured until this long before h2load's end, because its start is noticed late.
 const MARGIN: Duration = Duration::from_millis(150);
