@@ -80,9 +80,9 @@ fn only_flagged_requests_reach_the_developer() -> Result {
     // More parallel requests than idle reverse connections.
     assert_eq!(
         staging.curl(&format!(
-            "{to_alice} -Z --parallel-immediate --parallel-max 12 '{A1}/[1-48]' | grep -c alice"
+            "{to_alice} -Z --parallel-immediate --parallel-max 12 '{A1}/[1-48]' | sort | uniq -c | xargs"
         ))?,
-        "48"
+        "48 alice"
     );
     Ok(())
 }
