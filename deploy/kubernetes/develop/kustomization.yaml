@@ -12,4 +12,4 @@ resources:
 images:
   - name: mesh
     newName: registry.example.com/mesh
-    newTag: "0.6.0"
+    newTag: "0.7.0"

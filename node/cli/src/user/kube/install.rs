@@ -376,7 +376,7 @@ fn quoted(text: &impl ToString) -> Value {
 fn image(text: &str) -> Result<String, &'static str> {
     is_image(text)
         .then(|| text.to_owned())
-        .ok_or("write it as in registry.example.com/mesh:0.6.0")
+        .ok_or("write it as in registry.example.com/mesh:0.7.0")
 }
 
 /// Accepts the same names as `kubernetes.secret`.
