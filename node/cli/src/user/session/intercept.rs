@@ -1,5 +1,6 @@
 //! `mesh session intercept` and `expose`, and the options of the same names.
 
+use std::fmt::Display;
 use std::path::PathBuf;
 
 use anyhow::{Context as _, Result, anyhow, bail};
@@ -10,7 +11,7 @@ use mesh_session::intercept::{InterceptInfo, InterceptKind, InterceptSpec, Reque
 use mesh_session::processes::SESSION_VARIABLE;
 use serde_json::json;
 
-use super::messages::intercept_text;
+use super::messages::{conditions_text, intercept_text};
 use super::{SessionOptions, manage, target};
 use crate::terminal::error::CliError;
 use crate::terminal::print::{print, render};
@@ -152,7 +153,10 @@ async fn change(
                 .iter()
                 .all(|left| left.serial != old.serial)
         });
-        (json!({ "stopped": stopped }), stopped_text(&stopped))
+        (
+            json!({ "stopped": stopped }),
+            stopped_text(&stopped, &after.flag),
+        )
     } else {
         let new = after
             .intercepts
@@ -168,15 +172,19 @@ async fn change(
     })?)?)
 }
 
-fn stopped_text(stopped: &[InterceptInfo]) -> String {
+fn stopped_text(stopped: &[InterceptInfo], flag: &dyn Display) -> String {
     if stopped.is_empty() {
         return format!("nothing to stop: see `{PROGRAM} session list`\n");
     }
     stopped
         .iter()
         .map(|old| {
+            let conditions = match &old.kind {
+                InterceptKind::Requests(requests) => conditions_text(requests, flag),
+                InterceptKind::Exposed => String::new(),
+            };
             format!(
-                "stopped: requests to {} no longer go to your port {}\n",
+                "stopped: requests to {}{conditions} no longer go to your port {}\n",
                 old.service, old.port
             )
         })
@@ -245,6 +253,31 @@ fn parse_port(text: &str) -> Result<u16> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn stopped_intercepts_of_one_service_and_port_differ_in_their_conditions() {
+        let intercept = |all: bool, path: Option<&str>| InterceptInfo {
+            serial: 1,
+            service: "web".parse().unwrap(),
+            port: 8080,
+            kind: InterceptKind::Requests(RequestSelection {
+                header: None,
+                path: path.map(|path| path.parse().unwrap()),
+                all,
+                copy: false,
+            }),
+            agents: Vec::new(),
+            earlier_connections: 0,
+            has_taps: false,
+            close_earlier: false,
+        };
+        let stopped = [intercept(false, None), intercept(true, Some("/api"))];
+        assert_eq!(
+            stopped_text(&stopped, &"FLAG"),
+            "stopped: requests to web with `X-Mesh-Session: FLAG` no longer go to your port 8080\n\
+             stopped: requests to web with a path that begins with /api no longer go to your port 8080\n"
+        );
+    }
 
     #[test]
     fn a_number_is_always_a_port() {

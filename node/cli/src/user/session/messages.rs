@@ -1,11 +1,12 @@
 //! The messages of a session, as text or JSON. None contains the value of a variable.
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::path::{Path, PathBuf};
 
 use mesh_session::control::{SessionInfo, SessionState};
 use mesh_session::holds::{HoldEvent, HoldSender};
-use mesh_session::intercept::{InterceptInfo, InterceptKind};
+use mesh_session::intercept::{InterceptInfo, InterceptKind, RequestSelection};
 use serde_json::{Value, json};
 
 use super::summary::{LISTED_MAX, Summaries, Summary, withheld_lines};
@@ -199,25 +200,9 @@ pub(super) fn intercept_text(intercept: &InterceptInfo, session: &SessionInfo) -
             session.agent
         );
     };
-    let mut conditions = Vec::new();
-    conditions.extend((!requests.all).then(|| format!("`X-Mesh-Session: {}`", session.flag)));
-    conditions.extend(
-        requests
-            .header
-            .iter()
-            .map(|name| format!("the header {name}")),
-    );
-    conditions.extend(
-        requests
-            .path
-            .iter()
-            .map(|path| format!("a path that begins with {path}")),
-    );
+    let conditions = conditions_text(requests, &session.flag);
     let all = if requests.all { "all " } else { "" };
-    let mut text = format!("intercept: {all}requests to {service}");
-    if !conditions.is_empty() {
-        text += &format!(" with {}", conditions.join(" and "));
-    }
+    let mut text = format!("intercept: {all}requests to {service}{conditions}");
     text += &match (requests.copy, conditions.is_empty()) {
         (true, _) => format!(" are copied to your port {port}; the original answers"),
         (false, true) => format!(" go to your port {port}"),
@@ -244,4 +229,26 @@ pub(super) fn intercept_text(intercept: &InterceptInfo, session: &SessionInfo) -
         };
     }
     text
+}
+
+/// Returns the words that follow "requests to SERVICE". They are empty if the intercept takes every request.
+pub(super) fn conditions_text(requests: &RequestSelection<String>, flag: &dyn Display) -> String {
+    let mut conditions = Vec::new();
+    conditions.extend((!requests.all).then(|| format!("`X-Mesh-Session: {flag}`")));
+    conditions.extend(
+        requests
+            .header
+            .iter()
+            .map(|name| format!("the header {name}")),
+    );
+    conditions.extend(
+        requests
+            .path
+            .iter()
+            .map(|path| format!("a path that begins with {path}")),
+    );
+    if conditions.is_empty() {
+        return String::new();
+    }
+    format!(" with {}", conditions.join(" and "))
 }
