@@ -20,7 +20,6 @@ use axum::response::{AppendHeaders, IntoResponse as _, Response};
 use futures_util::StreamExt as _;
 use mesh_config::IngressAuth;
 use mesh_io::http::web;
-use mesh_io::live::Live;
 use mesh_link::revocation;
 use mesh_proxy::{Caller, LoginLog, RefusedLogin, Secret};
 
@@ -34,15 +33,15 @@ const ANONYMOUS: &str = "admin listener";
 #[derive(Debug, Clone)]
 pub(super) struct Guard {
     address: SocketAddr,
-    pub(super) auth: AdminAuth,
+    auth: AdminAuth,
     refused_logins: Arc<LoginLog>,
 }
 
 impl Guard {
-    pub(super) fn new(address: SocketAddr, auth: IngressAuth) -> Self {
+    pub(super) fn new(address: SocketAddr, auth: AdminAuth) -> Self {
         Self {
             address,
-            auth: Arc::new(Live::new(auth)),
+            auth,
             refused_logins: Arc::new(LoginLog::new("admin")),
         }
     }
@@ -183,12 +182,16 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use data_encoding::BASE64;
     use mesh_config::TokenTable;
+    use mesh_io::live::Live;
 
     use super::*;
 
     #[test]
     fn pages_from_elsewhere_are_refused() {
-        let guard = Guard::new("127.0.0.1:7480".parse().unwrap(), IngressAuth::Open);
+        let guard = Guard::new(
+            "127.0.0.1:7480".parse().unwrap(),
+            Arc::new(Live::new(IngressAuth::Open)),
+        );
         for (host, origin, status) in [
             ("localhost:7480", None, None),
             ("127.0.0.1:7480", Some("http://localhost:7480"), None),
@@ -219,7 +222,7 @@ mod tests {
         let tokens = TokenTable::from_text("ci:0123456789abcdef0123\n").unwrap();
         let guard = Guard::new(
             "192.0.2.1:7480".parse().unwrap(),
-            IngressAuth::Tokens(Arc::new(tokens)),
+            Arc::new(Live::new(IngressAuth::Tokens(Arc::new(tokens)))),
         );
         let password = |text: &str| format!("Basic {}", BASE64.encode(text.as_bytes()));
         let valid = password("anybody:0123456789abcdef0123");

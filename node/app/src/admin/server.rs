@@ -132,8 +132,7 @@ fn bind_admin(settings: &AdminSettings) -> Result<Option<AdminListener>, AdminEr
                 key: "admin.listen",
                 error,
             })?;
-            let mut guard = Guard::new(port.address, admin.auth.clone());
-            guard.auth = settings.auth.clone();
+            let guard = Guard::new(port.address, settings.auth.clone());
             AdminListener::Tcp(port, guard)
         }
         AdminListen::Unix(path) => AdminListener::Unix(bind_unix(path)?),
