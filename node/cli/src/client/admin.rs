@@ -34,7 +34,7 @@ pub(crate) use self::person::address_in;
 use self::remote_proxy::RemoteProxy;
 pub(crate) use self::selection::AdminArgs;
 pub(crate) use self::selection::{with_client, with_node_client, with_node_or_login_client};
-pub(crate) use self::this_host::default_socket;
+pub(crate) use self::this_host::{DEFAULT_ADMIN, default_socket};
 use super::identity::UserIdentity;
 use crate::terminal::error::CliError;
 use crate::terminal::program::PROGRAM;

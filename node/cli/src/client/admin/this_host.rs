@@ -18,7 +18,7 @@ use crate::process::runtime::block_on;
 use crate::terminal::error::CliError;
 
 /// The usual TCP address of an admin listener.
-const DEFAULT_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 7480);
+pub(crate) const DEFAULT_ADMIN: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 7480);
 
 /// The time limit for finding out whether a node listens, and which role it has.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -57,10 +57,9 @@ pub(super) fn address(prefers_proxy: bool) -> Result<String, CliError> {
     let sockets = sockets();
     // Another account must not be able to intercept the commands for a socket, such as a revocation.
     if sockets.is_empty()
-        || (has_default_listener()?
-            && origin::is_trusted_listener(DEFAULT_ADDRESS, &service_dirs()))
+        || (has_default_listener()? && origin::is_trusted_listener(DEFAULT_ADMIN, &service_dirs()))
     {
-        return Ok(DEFAULT_ADDRESS.to_string());
+        return Ok(DEFAULT_ADMIN.to_string());
     }
     let url = |socket: &PathBuf| format!("unix:{}", socket.display());
     if let [only] = &sockets[..] {
@@ -78,7 +77,7 @@ pub(super) fn address(prefers_proxy: bool) -> Result<String, CliError> {
 
 fn has_default_listener() -> Result<bool, CliError> {
     block_on(async {
-        let probe = SystemNetwork.probe(DEFAULT_ADDRESS);
+        let probe = SystemNetwork.probe(DEFAULT_ADMIN);
         Ok(matches!(timeout(PROBE_TIMEOUT, probe).await, Ok(Ok(()))))
     })
 }

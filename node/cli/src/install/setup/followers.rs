@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep};
 
 use super::node::proxy_spec;
 use super::plan::{Changes, Plan};
-use super::verify::{POLL_INTERVAL, QUIET_WAIT, RELOAD_MAX, Running};
+use super::verify::{POLL_INTERVAL, QUIET_WAIT, RELOAD_MAX, Running, reload_remedy};
 use super::{load, sources};
 use crate::client::admin::ClientError;
 use crate::install::certs::deny::how_to_retire;
@@ -156,11 +156,7 @@ pub(super) async fn wait(node: &Running, sources: &Sources, spec: &ProxySpec) ->
             findings: vec![Finding::warning(
                 "source",
                 format!("{name} is not the source yet"),
-                Remedy::default()
-                    .command("status")
-                    .then(" shows why; with ")
-                    .entry("reload_on", "signal")
-                    .then(", reload the node"),
+                reload_remedy(),
             )],
         };
     }

@@ -1,6 +1,6 @@
 //! The files that all nodes, or all proxies, have in common.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::Path;
 
 use mesh_config::AdminListen;
@@ -15,6 +15,7 @@ use super::host::{Host, Ownership, SHARED_DIR};
 use super::main_config::{MainConfig, SharingRole};
 use super::plan::{Content, Plan, PlannedPort, read};
 use super::{ListenerArgs, checksum};
+use crate::client::admin::DEFAULT_ADMIN;
 use crate::client::identity;
 use crate::terminal::error::{CliError, usage};
 
@@ -26,9 +27,6 @@ pub(super) const FIRST_PROXY: &str = "proxy-1";
 
 /// Only a process with a capability may listen below this port.
 pub(super) const UNPRIVILEGED_PORT_MIN: u16 = 1024;
-
-/// The admin listener of a node that cannot have a Unix socket.
-const DEFAULT_ADMIN: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 7480);
 
 const LOW_PORTS_DROP_IN: &str = "[Service]
 AmbientCapabilities=CAP_NET_BIND_SERVICE

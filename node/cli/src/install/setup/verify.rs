@@ -184,11 +184,7 @@ impl Running {
                 return Some(Finding::warning(
                     "reload",
                     format!("{name} has not {step} within {RELOAD_MAX:?}"),
-                    Remedy::default()
-                        .command("status")
-                        .then(" shows why; with ")
-                        .entry("reload_on", "signal")
-                        .then(", reload the node"),
+                    reload_remedy(),
                 ));
             }
             sleep(POLL_INTERVAL).await;
@@ -270,11 +266,7 @@ impl Running {
                     return Finding::error(
                         "deny",
                         format!("{name} still accepts {entry}"),
-                        Remedy::default()
-                            .command("status")
-                            .then(" shows why; with ")
-                            .entry("reload_on", "signal")
-                            .then(", reload the node"),
+                        reload_remedy(),
                     );
                 }
                 Err(error) => {
@@ -462,6 +454,15 @@ pub(super) async fn findings(list: &[Check], node: Option<&Running>) -> Vec<Find
         }
     }
     findings
+}
+
+/// The remedy for a node that has not applied its files.
+pub(super) fn reload_remedy() -> Remedy {
+    Remedy::default()
+        .command("status")
+        .then(" shows why; with ")
+        .entry("reload_on", "signal")
+        .then(", reload the node")
 }
 
 fn unchecked(subject: &str, why: &str, remedy: Remedy) -> Finding {
