@@ -221,7 +221,7 @@ impl ShareReporter {
                 }
                 Some(ShareEvent::NoCertificate(wait)) => {
                     if waits.insert(wait) {
-                        printer.line(true, wait_text(wait).to_owned(), &Value::Null);
+                        printer.line(true, wait_text(wait), &Value::Null);
                     }
                 }
                 Some(ShareEvent::Request {
@@ -263,17 +263,17 @@ impl ShareReporter {
     }
 }
 
-fn wait_text(wait: CertificateWait) -> &'static str {
+fn wait_text(wait: CertificateWait) -> String {
     match wait {
-        CertificateWait::Ordering => "waiting for a certificate, which usually takes a few seconds",
-        CertificateWait::Failed => {
-            "warning: the order of a certificate has failed, and will be repeated: `mesh status` at the proxies shows the cause"
-        }
-        CertificateWait::Limited => {
-            "warning: the proxy orders no certificates for new names at present: use a name that you have shared before, or see `mesh status` at the proxy"
-        }
+        CertificateWait::Ordering => "waiting for a certificate, which usually takes a few seconds".into(),
+        CertificateWait::Failed => format!(
+            "warning: the order of a certificate has failed, and will be repeated: `{PROGRAM} status` at the proxies shows the cause"
+        ),
+        CertificateWait::Limited => format!(
+            "warning: the proxy orders no certificates for new names at present: use a name that you have shared before, or see `{PROGRAM} status` at the proxy"
+        ),
         CertificateWait::Forbidden => {
-            "warning: the proxy orders no certificate, because visitors may not reach this share: add a [[grant]] for its ingress"
+            "warning: the proxy orders no certificate, because visitors may not reach this share: add a [[grant]] for its ingress".into()
         }
     }
 }

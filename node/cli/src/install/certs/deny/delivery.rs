@@ -231,9 +231,10 @@ impl Delivery {
             DenyDelivery::Saved | DenyDelivery::Unreachable => None,
             DenyDelivery::Unsaved => {
                 let own = self.unsaved.as_deref().filter(|_| *name == self.scope.node);
-                let why = own.unwrap_or(
-                    "the change is in force, but only in its memory: `mesh status` there shows why",
+                let in_memory = format!(
+                    "the change is in force, but only in its memory: `{PROGRAM} status` there shows why"
                 );
+                let why = own.unwrap_or(&in_memory);
                 Some(format!("not saved at {name}: {why}"))
             }
             DenyDelivery::Pending => Some(format!(
