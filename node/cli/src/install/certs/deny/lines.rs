@@ -176,3 +176,40 @@ fn check(line: &str) -> Result<(), String> {
         }
     }
 }
+
+#[cfg(any(test, mesh_fuzz))]
+fuzz_target!(
+    listed_denials,
+    [
+        "serial 4f\nproxy:p1  # signed by x # id 1",
+        "user:alice issued-before 2026-12-20T10:00:00Z\nuser:bob@example.com"
+    ],
+    |text: &str| {
+        use mesh_api::admin_api::ListedDenial;
+
+        use crate::install::certs::deny::listed;
+
+        let Ok(cluster) = "example.com".parse::<Cluster>() else {
+            return;
+        };
+        if let Ok(lines) = Lines::parse("input", text) {
+            assert!(lines.0.len() <= text.lines().count());
+        }
+        // Whatever texts a proxy sends, the line of `--list` names only that unsigned denial.
+        let (entry, origin) = text.split_once('\n').unwrap_or((text, ""));
+        let denial = ListedDenial {
+            entry: entry.to_owned(),
+            nonce: "7".to_owned(),
+            origin: origin.to_owned(),
+            is_signed: false,
+        };
+        if let Ok(lines) = Lines::parse("input", &listed::line(&denial, &cluster)) {
+            for line in &lines.0 {
+                assert_eq!(line.nonce, Some(7));
+                assert!(!line.names_signed);
+            }
+            let expected = DenyEntry::parse(entry, &cluster).ok();
+            assert!(lines.known_entries(&cluster).eq(expected));
+        }
+    }
+);

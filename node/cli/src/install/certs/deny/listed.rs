@@ -81,7 +81,7 @@ fn verify(listed: &mut ListedDenials, credentials: &Arc<Credentials>) {
 
 /// The texts come from a proxy. They must neither begin a line, nor make an entry look signed, because operators give
 /// the lines with `# signed` to the key of the CA.
-fn line(denial: &ListedDenial, cluster: &Cluster) -> String {
+pub(super) fn line(denial: &ListedDenial, cluster: &Cluster) -> String {
     let plain = |text: &str| Denial::new(String::new(), 0, text).origin;
     let entry = DenyEntry::parse(&denial.entry, cluster);
     // A line without a nonce would lift every denial of its entry.
