@@ -190,10 +190,6 @@ impl Service for IgnoredSso {
             );
         }
     }
-
-    fn on_reload(&self, new: &AgentSpec) {
-        warn_of_renaming(&self.0.config(), new);
-    }
 }
 
 /// Warns if a reload from `old` to `new` gives people other names.
