@@ -87,12 +87,6 @@ impl ForeignAuthority {
         self.cluster == other.cluster && self.anchors.is_same(&other.anchors)
     }
 
-    /// Whether the two have a key in common. Its holder could issue certificates for both clusters.
-    #[must_use]
-    pub fn shares_key_with(&self, other: &Self) -> bool {
-        self.anchors.shares_key_with(&other.anchors)
-    }
-
     /// The public keys of the authorities, in DER.
     #[doc(hidden)]
     pub fn keys(&self) -> impl Iterator<Item = &[u8]> {
@@ -100,7 +94,7 @@ impl ForeignAuthority {
         roots.map(|root| root.subject_public_key_info.as_ref())
     }
 
-    /// Whether it has a key in common with the own cluster's authority.
+    /// Whether it has a key in common with the own cluster's authority. Its holder could issue certificates for both.
     #[must_use]
     pub fn shares_key_with_own(&self, own: &Credentials) -> bool {
         self.anchors.shares_key_with(own.anchors())

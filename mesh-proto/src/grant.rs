@@ -300,43 +300,13 @@ impl Policy {
         agent: &AgentRef,
         target: &Target,
     ) -> Result<(), Denied> {
-        match agent.local_name(&self.own) {
-            Some(name) => self.may_dial_in_scope(principal, DialScope::Agent(&name), agent, target),
-            None => self.may_dial_in_scope(principal, DialScope::Cluster(agent), agent, target),
-        }
-    }
-
-    /// Like [`may_dial`](Self::may_dial), for a name that has been resolved: `scope` is the agent or
-    /// cluster to which the written name `agent` refers.
-    ///
-    /// # Errors
-    /// Returns [`Denied`] if the policy does not allow the dial.
-    pub fn may_dial_in_scope(
-        &self,
-        principal: &Principal,
-        scope: DialScope<'_>,
-        agent: &AgentRef,
-        target: &Target,
-    ) -> Result<(), Denied> {
-        self.decide_dial(principal, scope, agent, IpProtocol::Tcp, target)
-            .map(drop)
-    }
-
-    /// Like [`may_dial_in_scope`](Self::may_dial_in_scope), for either protocol. Returns the position of a grant that allows the
-    /// dial, or `None` if the default does.
-    ///
-    /// # Errors
-    /// Returns [`Denied`] if the policy does not allow the dial.
-    pub fn decide_dial(
-        &self,
-        principal: &Principal,
-        scope: DialScope<'_>,
-        agent: &AgentRef,
-        protocol: IpProtocol,
-        target: &Target,
-    ) -> Result<Option<usize>, Denied> {
+        let local = agent.local_name(&self.own);
+        let scope = local
+            .as_ref()
+            .map_or(DialScope::Cluster(agent), DialScope::Agent);
         self.of(principal, UserAttributes::NONE)
-            .find_dial_grant(scope, agent, protocol, target)
+            .find_dial_grant(scope, agent, IpProtocol::Tcp, target)
+            .map(drop)
             .map_err(|missing| Denied {
                 why: missing.diagnosis().to_string(),
                 missing: missing.grant,

@@ -230,15 +230,6 @@ impl AgentPattern {
         Self(Names::set(name, members.iter().map(Self::names)))
     }
 
-    /// The pattern that matches only this agent, at a proxy of the cluster `own`.
-    #[must_use]
-    pub fn exactly(agent: &AgentRef, own: &Cluster) -> Self {
-        match agent.local_name(own) {
-            Some(name) => Self::from_scope(DialScope::Agent(&name)),
-            None => Self::from_scope(DialScope::Cluster(agent)),
-        }
-    }
-
     /// The pattern that matches only this agent or cluster.
     #[must_use]
     pub fn from_scope(scope: DialScope<'_>) -> Self {

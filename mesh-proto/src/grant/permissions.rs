@@ -91,7 +91,8 @@ impl<'p, 'a> Permissions<'p, 'a> {
             })
     }
 
-    /// Like [`Policy::decide_dial`], with the error as data.
+    /// Returns the position of a grant that allows the dial, or `None` if the default does. `scope` is the agent or
+    /// cluster to which the written name `agent` refers.
     ///
     /// # Errors
     /// Returns the narrowest grant that would allow the dial.

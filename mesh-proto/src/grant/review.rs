@@ -31,20 +31,6 @@ impl Policy {
     pub fn dial_grants(&self, principal: &Principal) -> BTreeSet<usize> {
         self.of(principal, UserAttributes::NONE).dial_grants()
     }
-
-    /// Compares a dial with the grant at `position`. Returns `None` if that does not apply to the principal.
-    #[must_use]
-    pub fn review(
-        &self,
-        position: usize,
-        principal: &Principal,
-        scope: DialScope<'_>,
-        protocol: IpProtocol,
-        target: &Target,
-    ) -> Option<GrantReview<'_>> {
-        self.of(principal, UserAttributes::NONE)
-            .review(position, scope, protocol, target)
-    }
 }
 
 impl<'p> Permissions<'p, '_> {
@@ -57,7 +43,7 @@ impl<'p> Permissions<'p, '_> {
             .collect()
     }
 
-    /// See [`Policy::review`].
+    /// Compares a dial with the grant at `position`. Returns `None` if that does not apply to the principal.
     #[must_use]
     pub fn review(
         &self,

@@ -484,15 +484,12 @@ fn a_cluster_that_looks_like_an_agent_is_none() {
     // The suggested grant must be sufficient. No pattern covers this cluster, so it has none.
     let policy = policy(vec![grant(&["user:bob"], &[Permission::Dial], &["*"], &[])]);
     let (who, target) = ("user:bob".parse().unwrap(), "10.0.0.1:80".parse().unwrap());
-    let denied = policy
-        .may_dial_in_scope(&who, DialScope::Cluster(&text), &text, &target)
-        .unwrap_err();
-    let amended = Policy::new(own, vec![denied.missing]);
-    assert!(
-        amended
-            .may_dial_in_scope(&who, DialScope::Cluster(&text), &text, &target)
-            .is_ok()
-    );
+    let dial = |policy: &Policy| {
+        let permissions = policy.of(&who, UserAttributes::NONE);
+        permissions.find_dial_grant(DialScope::Cluster(&text), &text, IpProtocol::Tcp, &target)
+    };
+    let amended = Policy::new(own, vec![dial(&policy).unwrap_err().grant]);
+    assert!(dial(&amended).is_ok());
 }
 
 #[test]

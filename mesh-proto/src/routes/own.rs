@@ -157,20 +157,6 @@ impl OwnRoutes {
         }
     }
 
-    /// Whether this proxy has a connection to that agent.
-    #[must_use]
-    pub fn holds(&self, agent: &AgentName) -> bool {
-        // Rows are ordered by agent and then by instance, so no row of the agent is lower than this one.
-        let first = Row {
-            agent: agent.clone(),
-            instance: [0; 16],
-        };
-        self.rows
-            .range(first..)
-            .next()
-            .is_some_and(|(row, _)| row.agent == *agent)
-    }
-
     /// The rows after `after` in ascending order, at most `rows_max`. For status pages.
     pub fn rows(&self, after: Option<&Row>, rows_max: usize) -> impl Iterator<Item = &Row> {
         self.rows_after(after).take(rows_max)

@@ -97,22 +97,11 @@ fn sessions_of_one_instance_share_a_row() {
     assert_eq!(add(&mut own, "a1/1"), 1);
     assert_eq!(add(&mut own, "a1/2"), 2);
     assert_eq!(remove(&mut own, "a1/1"), 2);
-    assert!(own.holds(&name("a1")));
     assert_eq!(remove(&mut own, "a1/1"), 3);
     assert_eq!(remove(&mut own, "a1/1"), 3, "there is no session left");
-    assert!(own.holds(&name("a1")));
     assert_eq!(remove(&mut own, "a1/2"), 4);
-    assert!(!own.holds(&name("a1")));
     let head = own.head();
     assert_eq!((head.epoch, head.sequence, head.count), (1, 4, 0));
-}
-
-#[test]
-fn an_agent_is_not_confused_with_a_longer_name() {
-    let mut own = OwnRoutes::new(1, &Limits::default());
-    add(&mut own, "a10/0");
-    assert!(!own.holds(&name("a1")));
-    assert!(own.holds(&name("a10")));
 }
 
 #[test]

@@ -364,11 +364,6 @@ impl Owner {
                 count: truth.len() as u64,
             }
         );
-        for agent in AGENTS {
-            let agent: mesh_proto::name::AgentName = agent.parse().unwrap();
-            let held = truth.iter().any(|row| row.agent == agent);
-            assert_eq!(self.routes.holds(&agent), held, "{agent}");
-        }
         assert!(self.routes.rows(None, usize::MAX).eq(&truth));
     }
 }

@@ -145,8 +145,6 @@ fn files_of_other_clusters_authorities_are_checked() {
     assert!(!known.is_same(&foreign(&authority("b.example.com"))));
     assert!(!known.shares_key_with_own(&own));
     assert!(foreign(&ours).shares_key_with_own(&own));
-    assert!(known.shares_key_with(&foreign(&theirs)));
-    assert!(!known.shares_key_with(&foreign(&ours)));
 
     let both = format!("{}{}", theirs.ca_pem(), authority("b.example.com").ca_pem());
     assert!(

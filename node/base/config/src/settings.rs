@@ -126,14 +126,6 @@ impl Settings {
         self
     }
 
-    /// Sets `proxy.adopt_denials`, which has no effect.
-    pub fn set_adopt_denials(&mut self, adopts: bool) -> &mut Self {
-        if let NodeConfig::Proxy(proxy) = &mut self.0.base {
-            proxy.adopt_denials = adopts;
-        }
-        self
-    }
-
     /// Sets `quic.transport`, the transport of outgoing connections.
     pub fn set_transport_mode(&mut self, mode: TransportMode) -> &mut Self {
         self.0.transport.mode = mode;
