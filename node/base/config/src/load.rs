@@ -22,8 +22,7 @@ use super::show::InDeclaredOrder;
 use super::snapshot::{SavedSnapshot, SharedFiles};
 use super::spec::NodeSpec;
 use super::tolerance::LostFile;
-use super::{annotate, environment, http_proxy, include, templates};
-use crate::full_key::FullKey;
+use super::{annotate, environment, http_proxy, include};
 
 /// The sources of a configuration. Each can be absent, but not all of them.
 ///
@@ -387,11 +386,8 @@ fn check_layers(
     }
     report.files.extend(saved);
 
-    let unreplaced = templates::unreplaced(&values);
     let mut check = Checker::new(values, &origins, &mut report, now);
-    for (key, form) in unreplaced {
-        check.placeholder_error(&FullKey::found(key), form);
-    }
+    check.report_placeholders();
     check.files = files.clone();
     check.main_file = origins.file.as_deref().map(Path::to_owned);
     prepare(&mut check);

@@ -440,20 +440,21 @@ fn read_proxy(
         ingress_family::adapt(check, common.quic.listen, served, &spec.sites, ingresses);
     }
     if let Some((own, grants)) = own.zip(grants.as_deref()) {
-        auth::node_certificates::warn(check, own, grants, dial_needs_grant);
+        let policy = Policy::new(own.identity().cluster.clone(), grants.to_vec())
+            .with_default_dial(!dial_needs_grant);
+        auth::node_certificates::warn(check, own, grants, &policy);
         let sites = Vec::from_iter(spec.sites.iter().filter(|it| it.sso().is_some()));
         let clusters = KnownClusters {
             own: &own.identity().cluster,
             trust: trust.as_deref().unwrap_or_default(),
         };
         sso_bypass::warn(check, clusters, grants, &sites);
-        let policy = Policy::new(clusters.own.clone(), grants.to_vec());
         let published = Published {
             clusters,
             ingresses: ingresses.as_deref().unwrap_or_default(),
             sites: &spec.sites,
         };
-        published.warn(check, &policy.with_default_dial(!dial_needs_grant));
+        published.warn(check, &policy);
     }
     if let Some(ingresses) = &ingresses {
         acme::check_rules(check, &proxy, ingresses, &spec.sites);

@@ -17,7 +17,7 @@ use super::snapshot::{
     COPY_DIR, SNAPSHOT_BYTES_MAX, SavedSnapshot, SharedFiles, name_in_copy, name_within,
 };
 use super::units::format_size;
-use super::{AuthFiles, DenyEntry, ProxyConfig, ProxySpec, sections, templates};
+use super::{AuthFiles, DenyEntry, ProxyConfig, ProxySpec, sections};
 use crate::full_key::{FullKey, key};
 use mesh_proto::name::Cluster;
 use mesh_proto::remedy::{Format, Remedy};
@@ -388,11 +388,8 @@ impl ProxySpec {
         let (values, origins, mut report, _) =
             merge_layers(&own.sources, &configs, Some(copy), &[]);
         let mut combined = self.clone();
-        let unreplaced = templates::unreplaced(&values);
         let mut check = Checker::new(values, &origins, &mut report, now);
-        for (key, form) in unreplaced {
-            check.placeholder_error(&FullKey::found(key), form);
-        }
+        check.report_placeholders();
         check.begin_sharing(Some(copy.clone()));
         (check.named.texts, check.named.is_repeated) = (own.named.clone(), true);
         let read = sections::read_access(&mut check, self);

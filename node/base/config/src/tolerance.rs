@@ -16,7 +16,7 @@ use super::checker::Checker;
 use super::errors::{ConfigError, Place, Report};
 use super::input;
 use super::snapshot::COPY_DIR;
-use super::templates::{self, Form};
+use super::templates;
 use crate::full_key::FullKey;
 
 /// An error that is not among the errors of its [`Report`] before [`Report::refuse_tolerable`].
@@ -78,10 +78,12 @@ impl Checker<'_> {
         self.add_tolerable(key, what, remedy, false);
     }
 
-    /// Reports the placeholder in the value of `key`.
-    pub(super) fn placeholder_error(&mut self, key: &FullKey, form: Form) {
-        let what = format!("has {form}, which the node does not replace");
-        self.add_tolerable(key, what, templates::VALUE_REMEDY, true);
+    /// Reports each value that has a placeholder. Call it before any key is read.
+    pub(super) fn report_placeholders(&mut self) {
+        for (key, form) in templates::unreplaced(self.effective()) {
+            let what = format!("has {form}, which the node does not replace");
+            self.add_tolerable(&FullKey::found(key), what, templates::VALUE_REMEDY, true);
+        }
     }
 
     /// Reports a placeholder in `secret`, the content of the file that `key` names.

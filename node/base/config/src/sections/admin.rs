@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use mesh_proto::remedy::Remedy;
+use mesh_proto::target::UNIX_PATH_BYTES_MAX;
 use serde_json::json;
 
 use super::auth::IngressAuth;
@@ -17,9 +18,6 @@ use crate::reload::Reloaded;
 use crate::role::Role;
 use crate::setting::Setting;
 use crate::values::{flag, is_loopback, listen_address, parse_listen_address, path, string, table};
-
-/// The longest path of a Unix socket.
-const UNIX_PATH_BYTES_MAX: usize = 107;
 
 settings! {
     /// The metrics listener.
