@@ -21,7 +21,9 @@ use mesh_proto::name::{
 use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
 use mesh_proto::routes::{Limits, PeerRoutes};
-use mesh_proto::target::{DialTarget, HostName, IpProtocol, Target, TargetRange, UnixPath};
+use mesh_proto::target::{
+    DialTarget, HostName, IpProtocol, Target, TargetRange, UnixPath, split_port,
+};
 use mesh_proto::time::Time;
 use mesh_proto::tunnel::{ProxyAddress, Tunnel};
 use mesh_proto::wire::acme::{AcmeReport, PeerOpening};
@@ -306,6 +308,13 @@ pub(crate) fn text(data: &[u8]) {
     round_trip::<Flag>(text);
     round_trip::<HeaderMatch>(text);
     round_trip::<PathPrefix>(text);
+    if let Ok(name) = text.parse::<ServiceName>() {
+        for plain in name.without_port() {
+            assert!(plain.as_str().len() < text.len(), "{text:?}");
+        }
+    }
+    let (host, port) = split_port(text);
+    assert_eq!(port.is_none(), host == text, "{text:?}");
     if let Ok(actor) = Actor::from_list(text) {
         assert!(text.starts_with(&actor.to_string()), "{text:?}");
         assert_eq!(Actor::from_list(&actor.to_list()), Ok(actor));

@@ -326,6 +326,24 @@ fuzz_target!(
     }
 );
 
+#[cfg(any(test, mesh_fuzz))]
+fuzz_target!(
+    deny_lines,
+    ["agent:a1 # lost\nu\0ser:bob\0\n\nserial 4f0a\nproxy:p1 issued-before 2026-12-20T10:00:00Z"],
+    |text: &str| {
+        let Ok(own) = "example.com".parse::<Cluster>() else {
+            return;
+        };
+        let all: Vec<_> = DenyEntry::all_in(text, true, &own).collect();
+        let ended: Vec<_> = DenyEntry::all_in(text, false, &own).collect();
+        assert!(all.starts_with(&ended) && all.len() <= ended.len() + 1);
+        for entry in all {
+            let line = entry.to_short(&own);
+            assert_eq!(DenyEntry::parse(&line, &own).ok(), Some(entry));
+        }
+    }
+);
+
 #[cfg(test)]
 mod tests {
     use certs::{Authority, Request, Validity};

@@ -237,13 +237,15 @@ fuzz_target!(
     [
         "version = 1\nproxies = ['a:1']\ncert = \"\"\"\nb\n\"\"\"\nca = 'c'\nkey = 'd'\n",
         "> version = 1\n> proxies = []\n> cert = \"\"\"\n> b\n> \"\"\"\n> ca = ' c'\n> key = 'd'\n",
-        "# deny: proxy:p9\nversion = 1\nproxies = []\ncert = 'b'\nca = 'c'\nkey = 'd'\n",
+        "# deny: proxy:p9\n# record: MAA=\nversion = 1\nproxies = []\ncert = 'b'\nca = 'c'\nkey = 'd'\n",
         "version = 2"
     ],
     |text: &str| {
         if let Ok(file) = JoinFile::parse(text) {
-            let fields =
-                |file: JoinFile| (file.proxies, file.cert, file.ca, file.key, file.denials);
+            let fields = |file: JoinFile| {
+                let comments = (file.denials, file.signed_records);
+                (file.proxies, file.cert, file.ca, file.key, comments)
+            };
             let written = file.to_text("").unwrap_or_default();
             assert_eq!(JoinFile::parse(&written).map(fields), Ok(fields(file)));
         }

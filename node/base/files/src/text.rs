@@ -146,6 +146,7 @@ fuzz_target!(
             assert!(decoded.len() <= data.len() * 3 / 2);
             assert!(!decoded.contains(&b'\r') && !decoded.contains(&0));
         }
+        assert!(!decode_lossy(data).contains('\r'));
     }
 );
 

@@ -106,6 +106,7 @@ fuzz_target!(
     |text: &str| {
         assert!(!line(text).contains(is_unprintable));
         assert_eq!(line(&output(text)), line(text));
+        assert!(!plain_output(text).contains('\x1b'));
     }
 );
 

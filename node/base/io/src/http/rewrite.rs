@@ -185,6 +185,33 @@ fn map_as_latin1(value: &[u8], map: &dyn Fn(&str) -> Option<String>) -> Option<V
         .collect()
 }
 
+#[cfg(any(test, mesh_fuzz))]
+fuzz_target!(
+    urls_in_headers,
+    [
+        "5; url='https://a.test:8/b?c' ",
+        "0 , \"/ü\"",
+        b"1 /caf\xe9",
+        "//[::1]:80#a"
+    ],
+    |data: &[u8]| {
+        let Ok(value) = HeaderValue::from_bytes(data) else {
+            return;
+        };
+        if let Some(url) = value.to_str().ok().and_then(UrlParts::parse) {
+            let origin = WebOrigin {
+                scheme: "http",
+                host: url.authority,
+            };
+            assert!(origin.is_host_of(url) && data.ends_with(url.rest.as_bytes()));
+        }
+        let mut headers = HeaderMap::new();
+        headers.insert(REFRESH, value);
+        refresh(&mut headers, &|url| Some(url.to_owned()));
+        assert_eq!(headers[REFRESH].as_bytes(), data);
+    }
+);
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -261,8 +261,13 @@ fuzz_target!(
         let Ok(cluster) = "example.com".parse() else {
             return;
         };
-        if let Ok(records) = parse(text.as_bytes(), &cluster) {
-            assert!(text.contains("checksum") && records.len() < text.len());
+        let Ok(mut file) = serde_json::from_str::<DenialFile>(text) else {
+            return;
+        };
+        // The fuzzer cannot guess the checksum.
+        file.checksum = file.sum();
+        if let Ok(records) = parse(&to_json(&file), &cluster) {
+            assert!(records.len() <= file.signed.len() + file.unsigned.len());
         }
     }
 );
