@@ -91,6 +91,24 @@ fn a_second_process_of_a_node_starts() -> Result {
 }
 
 #[test]
+fn a_proxy_without_its_directory_enforces_the_saved_deny_list() -> Result {
+    let home = tempfile::tempdir()?;
+    let fleet = Fleet::new(1, 1)?;
+    let _first = start_proxy(&fleet, home.path())?;
+    let admin = fleet.proxies[0].url();
+    fleet.exits(&["certs", "deny", "agent:a1", "--admin", &admin], 0)?;
+
+    let address = free_port()?;
+    let mut second = fleet.proxy(0).command()?;
+    second.args(["--set", &format!("quic.listen={address}")]);
+    let second = start(at_home(second, home.path()), "proxy started")?;
+    ensure!(second.log().contains(WITHOUT_STATE), "{}", second.log());
+    let agent = fleet.agent("a1", &[address]).command()?;
+    start(agent, "is denied by proxy-1")?;
+    Ok(())
+}
+
+#[test]
 fn the_unit_comes_before_the_home_and_the_config_before_both() -> Result {
     let home = tempfile::tempdir()?;
     let fleet = Fleet::new(1, 0)?;

@@ -134,7 +134,9 @@ impl ProxyNode {
         let env = Arc::new(environment(&config, &parts)?);
         let resources = resources(&config, &parts).await?;
         let settings = ProxySettings::new(config, env.clock.clone(), env.node_metrics.clone());
-        let denial_file = state_path.as_ref().map(|dir| dir.join(denied::FILE_NAME));
+        let denial_file = settings
+            .denials_dir()
+            .map(|dir| dir.join(denied::FILE_NAME));
         settings.denials.load(denial_file.as_deref());
         let config = settings.config();
         // A source dials its followers, so it waits for them as for the proxies of `proxy.peers`.

@@ -3,6 +3,7 @@
 pub(crate) mod access_changes;
 mod default_access;
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -198,6 +199,15 @@ impl ProxySettings {
         // A renewal may replace the credentials meanwhile.
         self.config.edit(|config| config.deny = deny.clone());
         self.access_changes.notify();
+    }
+
+    /// Returns the directory of the saved deny lists: the state directory, even if this process cannot lock or write
+    /// it. A list that is only readable still applies, and each write merges with those of other processes.
+    pub(crate) fn denials_dir(&self) -> Option<PathBuf> {
+        let config = self.config();
+        let default = config.renewal.default_state.as_ref();
+        let named = config.state_dir.as_ref();
+        named.or(default.map(|default| &default.path)).cloned()
     }
 
     /// Whether the saved deny list could not be read, and no other node has sent its own yet.

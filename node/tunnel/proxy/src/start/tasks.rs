@@ -131,9 +131,11 @@ impl ProxyNode {
                 .clone()
                 .record(settings.clone(), self.membership.clone()),
         );
-        if let Some(state_dir) = state_dir {
+        if let Some(directory) = settings.denials_dir() {
             let denials = settings.denials.clone();
-            tasks.spawn_until(cut, denials.save_to(state_dir.join(denied::FILE_NAME)));
+            tasks.spawn_until(cut, denials.save_to(directory.join(denied::FILE_NAME)));
+        }
+        if let Some(state_dir) = state_dir {
             tasks.spawn_until(cut, history.clone().store(state_dir));
         }
         tasks.spawn_until(cut, comparison.run(settings.clone(), links.clone()));

@@ -39,12 +39,8 @@ pub(super) async fn maintain(denials: &TunnelDenials, settings: &ProxySettings, 
             denials.configure(&own, authority.clone());
         }
     };
-    let path = {
-        let config = settings.config();
-        let default = config.renewal.default_state.as_ref();
-        let directory = config.state_dir.as_ref();
-        let directory = directory.or(default.map(|default| &default.path));
-        directory.map(|directory| directory.join("clusters").join(format!("{cluster}.json")))
-    };
+    let path = settings
+        .denials_dir()
+        .map(|directory| directory.join("clusters").join(format!("{cluster}.json")));
     tokio::join!(biased; follow_settings, denials.persist(path));
 }
