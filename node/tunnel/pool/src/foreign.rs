@@ -12,9 +12,11 @@ use mesh_io::net::BoxFuture;
 use mesh_io::tasks::Tasks;
 use mesh_link::quic::{Connection, RecvStream, SendStream};
 use mesh_link::trust::{Side, Trust};
+use mesh_proto::close::CloseCode;
 use mesh_proto::name::{Cluster, NodeName};
 
 use super::{IncomingStream, PoolOwner};
+use crate::log_target;
 
 /// Another cluster, whose proxies dial into this one.
 ///
@@ -46,12 +48,12 @@ impl ForeignCluster {
         self.trust.authority(&self.cluster)
     }
 
-    /// Checks that the peer of an open connection is still trusted.
-    ///
-    /// # Errors
-    /// Returns the reason.
-    pub(crate) fn verify(&self, connection: &Connection) -> Result<(), String> {
-        self.trust.verify(&self.cluster, connection, Side::Server)
+    /// Closes an open connection if its proxy is no longer trusted.
+    pub(crate) fn enforce_trust(&self, connection: &Connection) {
+        if let Err(why) = self.trust.verify(&self.cluster, connection, Side::Server) {
+            tracing::warn!(target: log_target::POOL, cluster = %self.cluster, remote = %connection.remote_address(), why, "ending a connection of a tunnel");
+            connection.close(CloseCode::Untrusted.code().into(), why.as_bytes());
+        }
     }
 }
 

@@ -497,12 +497,8 @@ impl ProxyConnection<'_> {
 
     /// Closes the connection of a tunnel if its proxy is not trusted any more, even while the agent is leaving it.
     fn enforce_trust(&self) {
-        let quic = &self.handle.quic;
-        if let Some(foreign) = &self.context.foreign
-            && let Err(why) = foreign.verify(quic)
-        {
-            tracing::warn!(target: log_target::POOL, cluster = %foreign.cluster, remote = %quic.remote_address(), why, "ending a connection of a tunnel");
-            quic.close(CloseCode::Untrusted.code().into(), why.as_bytes());
+        if let Some(foreign) = &self.context.foreign {
+            foreign.enforce_trust(&self.handle.quic);
         }
     }
 

@@ -14,7 +14,6 @@ use mesh_io::live::Live;
 use mesh_io::tasks::Tasks;
 use mesh_link::connect::CLOSE_GRACE;
 use mesh_link::denied::{Authorities, DenialRole, Denials};
-use mesh_proto::close::CloseCode;
 use mesh_proto::name::Cluster;
 use mesh_proto::pool::Counts;
 use parking_lot::Mutex;
@@ -25,7 +24,6 @@ use super::PoolContext;
 pub use super::PoolParts;
 use super::foreign::ForeignCluster;
 use super::leave::Leave;
-use crate::log_target;
 
 /// A running pool. Dropping it cuts all streams immediately; use [`TunnelPool::leave`] to leave in order.
 #[derive(Debug)]
@@ -170,11 +168,7 @@ impl TunnelPool {
             return;
         };
         for connection in self.context.connections.all() {
-            let connection = &connection.quic;
-            if let Err(why) = foreign.verify(connection) {
-                tracing::warn!(target: log_target::POOL, cluster = %foreign.cluster, remote = %connection.remote_address(), why, "ending a connection of a tunnel");
-                connection.close(CloseCode::Untrusted.code().into(), why.as_bytes());
-            }
+            foreign.enforce_trust(&connection.quic);
         }
     }
 

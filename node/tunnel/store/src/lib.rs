@@ -34,7 +34,7 @@ pub use error::StoreError;
 #[cfg(feature = "etcd")]
 pub use etcd::EtcdStore;
 pub use interface::{Entry, Event, Listing, Revision, Store, Watch};
-pub use mesh_config::store_url::{EtcdUrl, InvalidStoreUrl, Password, StoreUrl, TlsFiles};
+pub use mesh_config::store_url::{EtcdUrl, Password, StoreUrl, TlsFiles};
 pub use mesh_io::clock::millis::Clock;
 pub use redb::{RedbLimits, RedbStore};
 pub use watched::{Change, Freshness, Update, WatchedPrefix};

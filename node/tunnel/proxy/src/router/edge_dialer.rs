@@ -43,8 +43,8 @@ pub struct DialVersion {
 
 /// Dials for the edge, and decides whether the edge may reuse the stream of an earlier dial.
 ///
-/// The edge knows neither the router nor its parts, whose methods have the details. No method here is an `async fn`,
-/// because that would enlarge the future of each request.
+/// The edge knows neither the router nor its parts, whose methods have the details. A method that only forwards is
+/// no `async fn`, because that would enlarge the future of each request.
 #[derive(Debug, Clone)]
 pub struct EdgeDialer(pub(crate) Arc<Router>);
 
