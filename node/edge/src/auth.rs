@@ -268,6 +268,43 @@ fn remove_own_cookies(headers: &mut HeaderMap) {
     };
 }
 
+#[cfg(any(test, mesh_fuzz))]
+fuzz_target!(
+    site_credentials,
+    [
+        "Basic YTowMTIzNDU2Nzg5YWJjZGVmMDEyMw==\na=b; __Host-mesh-token=AAAA\n\nsame-origin\ndocument",
+        "Bearer 0123456789abcdef0123\n\n0123456789abcdef0123\ncross-site"
+    ],
+    |data: &[u8]| {
+        let Ok(tokens) = TokenTable::from_text("ci:0123456789abcdef0123\n") else {
+            unreachable!("the table is valid");
+        };
+        let names = [
+            "authorization",
+            "cookie",
+            TOKEN_HEADER,
+            "sec-fetch-site",
+            "sec-fetch-dest",
+        ];
+        let mut headers = HeaderMap::new();
+        for (name, line) in names.into_iter().zip(data.split(|byte| *byte == b'\n')) {
+            if let Ok(value) = HeaderValue::from_bytes(line)
+                && !value.is_empty()
+            {
+                headers.insert(name, value);
+            }
+        }
+        let accept =
+            |headers: &HeaderMap| at_site(&tokens, "a.test", &Method::POST, headers, |_| false);
+        if let Ok((token, _)) = accept(&headers) {
+            // The target receives nothing with which it could repeat the request.
+            token.remove_from(&mut headers);
+            remove_tokens([&IngressAuth::Tokens(tokens.clone().into())], &mut headers);
+            assert!(accept(&headers).is_err());
+        }
+    }
+);
+
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]

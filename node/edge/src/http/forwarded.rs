@@ -361,6 +361,23 @@ fuzz_target!(
     }
 );
 
+#[cfg(any(test, mesh_fuzz))]
+fuzz_target!(
+    forwarded_name,
+    ["X_Forwarded.For", "x-forwardedx", "cf_connecting-ipv6"],
+    |data: &[u8]| {
+        let Ok(name) = HeaderName::from_bytes(data) else {
+            return;
+        };
+        let usual = name
+            .as_str()
+            .replace(|c: char| !c.is_ascii_alphanumeric(), "-");
+        let is_listed = ADDRESS_HEADERS.contains(&usual.as_str());
+        let is_in_family = usual == "x-forwarded" || usual.starts_with("x-forwarded-");
+        assert_eq!(is_forwarded_header(&name), is_listed || is_in_family);
+    }
+);
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -159,3 +159,22 @@ impl Commands {
         }
     }
 }
+
+#[cfg(any(test, mesh_fuzz))]
+fuzz_target!(
+    peer_command,
+    [r#"{"disconnect":"a1"}"#, r#""reauthorize""#],
+    |text: &str| {
+        let read = |caller: &str| PeerRead {
+            caller: caller.to_owned(),
+            is_own_view: false,
+            query: text.to_owned(),
+            ext: Vec::new(),
+        };
+        assert!(Command::of(&read("user:bob")).is_none());
+        if let Some(command) = Command::of(&read("")) {
+            let written = serde_json::to_string(&command).unwrap_or_default();
+            assert!(serde_json::from_str::<Command>(&written).is_ok());
+        }
+    }
+);

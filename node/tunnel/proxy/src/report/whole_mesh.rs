@@ -237,6 +237,7 @@ fuzz_target!(
         r#"{"access_list":{"query":{"who":"anyone"},"known":1}}"#,
         r#"{"user":"bob"}"#,
         r#"{"denial":"serial 8f"}"#,
+        r#"{"deny_matches":"agent:a1"}"#,
         r#"{"offline":"a1"}"#,
         r#"{"services":7}"#,
         r#"{"disconnects":["a1"]}"#

@@ -118,7 +118,7 @@ fuzz_target!(
         let mut entries = Entries::default();
         entries.add("p3", part.sites.clone());
         entries.add("p2", part.sites);
-        assert!(entries.list.iter().all(|it| it.proxies == ["p2", "p3"]));
+        assert!(entries.finish().iter().all(|it| it.proxies == ["p2", "p3"]));
     }
 );
 
