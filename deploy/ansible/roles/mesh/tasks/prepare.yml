@@ -1,5 +1,16 @@
 # Changes no running node, apart from the revocations. It leaves the nodes that differ from the inventory in the group
 # mesh_changing.
+
+# Any result of a host can contain facts. As variables, they would override the inventory, and could select ca.key as the package.
+- name: Check that hosts cannot set variables
+  ansible.builtin.assert:
+    quiet: true
+    that: not lookup('ansible.builtin.config', 'INJECT_FACTS_AS_VARS')
+    fail_msg: >-
+      Ansible lets hosts override variables, so an intruder in one host could get the CA key. Set inject_facts_as_vars = false
+      below [defaults] in ansible.cfg, or ANSIBLE_INJECT_FACT_VARS=false in the environment.
+  run_once: true
+
 - name: Check the inventory
   ansible.builtin.assert:
     quiet: true
