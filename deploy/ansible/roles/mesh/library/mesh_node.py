@@ -355,7 +355,7 @@ def converge(node: Node) -> dict[str, Any]:
         "needs_identity": needs_identity,
         "only_renews": changes == ["issues an identity"],
         "certificates": [certificate["sha256"] for certificate in certificates],
-        "earlier_keys": f"{node.params['role']}:{node.name} issued-before {issued:{TIME_FORMAT}}" if issued and node.new_key_file.exists() else "",
+        "new_key_time": issued.strftime(TIME_FORMAT) if issued and node.new_key_file.exists() else "",
         "returning_access": returning_access,
     }
 

@@ -32,4 +32,4 @@
 # Those of a proxy end when all proxies run, because mesh_address may lead to any of them.
 - name: End the earlier keys of a new agent
   ansible.builtin.include_tasks: earlier-keys.yml
-  when: mesh_role == 'agent' and mesh_change.earlier_keys | length > 0
+  when: mesh_role == 'agent' and mesh_change.new_key_time | length > 0

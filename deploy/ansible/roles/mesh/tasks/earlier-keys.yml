@@ -3,7 +3,8 @@
   mesh_ca:
     program: "{{ mesh_command }}"
     argv: [deny, "-", --dir, "{{ mesh_ca_dir }}", --proxy, "{{ mesh_address }}"]
-    stdin: "{{ mesh_change.earlier_keys }}"
+    # The CA signs this text, so the host may contribute only the time.
+    stdin: "{{ mesh_role }}:{{ mesh_node }} issued-before {{ mesh_change.new_key_time | regex_replace('[^0-9TZ:-]', '') }}"
   changed_when: true
 
 - name: Record that they are denied

@@ -1,6 +1,6 @@
 - name: End the earlier keys of a new proxy
   ansible.builtin.include_tasks: earlier-keys.yml
-  when: mesh_change.earlier_keys | default('') | length > 0 and mesh_change.outcome == 'succeeded'
+  when: mesh_change.new_key_time | default('') | length > 0 and mesh_change.outcome == 'succeeded'
 
 - name: Revoke proxies in the whole cluster
   ansible.builtin.import_tasks: sign.yml
