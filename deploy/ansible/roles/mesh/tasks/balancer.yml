@@ -20,6 +20,8 @@
         src: nginx.conf.j2
         dest: /etc/nginx/nginx.conf
         mode: "0644"
+        # The first run replaces a config that the inventory cannot restore.
+        backup: true
         validate: nginx -t -c %s
       register: mesh_nginx_config
 
