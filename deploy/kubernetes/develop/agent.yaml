@@ -32,6 +32,8 @@ data:
     # The other Services, and the variables of the Deployment `web`, as far as role.yaml permits.
     [kubernetes]
     namespace = "shop"
+    # Receives renewed certificates, so that a new pod starts after the first one has expired.
+    secret = "web-agent-certs"
 
     [[service]]
     name = "web"

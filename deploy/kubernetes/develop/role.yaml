@@ -1,4 +1,4 @@
-# What the agent may read for [kubernetes]. It never writes.
+# What the agent needs for [kubernetes]. It writes only to its own Secret.
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -17,6 +17,7 @@ rules:
   # Name those that the Deployment's variables refer to. An empty list of names would permit all.
   - { apiGroups: [""], resources: [configmaps], resourceNames: [web], verbs: [get] }
   - { apiGroups: [""], resources: [secrets], resourceNames: [web], verbs: [get] }
+  - { apiGroups: [""], resources: [secrets], resourceNames: [web-agent-certs], verbs: [get, patch] }
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
