@@ -109,6 +109,20 @@ fn tools_give_the_results_of_a_disk() -> Result {
 }
 
 #[test]
+fn hard_links_are_one_file() -> Result {
+    let office = office("ln dir/file other")?;
+    let script = "cp dir/file other || echo refused; cat other
+        echo new >first; stat -c %h first; ln first second; stat -c %h first second
+        cp first second || echo refused; cat first; [ first -ef other ] || echo distinct
+        rm second; stat -c %h first";
+    assert_eq!(
+        office.laptop.sh(DEV, &writing(script))?,
+        "refused\ncontent\n1\n2\n2\nrefused\nnew\ndistinct\n1"
+    );
+    Ok(())
+}
+
+#[test]
 fn paths_cannot_leave_the_volume() -> Result {
     let office = office(
         "ln -s dir ..data; ln -s ..data/file in1; ln -s /srv/data/dir/file in2; ln -s dir/../dir/file in3; ln -s /var/lib/web/in1 dir/in4
@@ -166,6 +180,25 @@ fn open_files_survive_a_proxy_drain() -> Result {
             .count(),
         1
     );
+    Ok(())
+}
+
+#[test]
+fn readers_survive_a_killed_proxy() -> Result {
+    let mut office = office("")?;
+    // Several programs wait at once, with different requests.
+    let script = r#"repeat() { until [ -e /shared/killed ]; do "$@" >/dev/null; sleep 0.05; done; sleep 2; "$@" >/dev/null; }
+        repeat cat dir/file & reading=$!; repeat ls dir & listing=$!; echo started
+        repeat test -e dir/file; wait $reading; wait $listing"#;
+    let mut command = office.laptop.start(DEV, &writing(script), "started")?;
+    let _next = office
+        .remote
+        .start(ROOT, "mesh --config /shared/p2.toml", "proxy started")?;
+    office.agent.wait_for_logs("connected to a proxy", 2)?;
+    office.proxy.signal("KILL")?;
+    office.proxy.wait()?;
+    office.remote.sh(ROOT, "touch /shared/killed")?;
+    assert!(command.wait()?.success(), "{}", command.log());
     Ok(())
 }
 

@@ -180,6 +180,20 @@ pub fn file_id(attributes: &FileAttributes) -> Option<u64> {
     Some((u64::from(attributes.uid?) << 32) | u64::from(attributes.gid?))
 }
 
+/// Stores the number of a file's hard links, less one, in the upper half of its mode. SFTP 3 has no field for it, and
+/// kernels ignore those bits.
+pub fn set_link_count(attributes: &mut FileAttributes, count: u64) {
+    let others = u16::try_from(count.saturating_sub(1)).unwrap_or(u16::MAX);
+    attributes.permissions = attributes
+        .permissions
+        .map(|mode| mode | (u32::from(others) << 16));
+}
+
+/// Returns the number from [`set_link_count`], or 1 if none was stored.
+pub fn link_count(attributes: &FileAttributes) -> u32 {
+    (attributes.permissions.unwrap_or(0) >> 16) + 1
+}
+
 /// Returns a path as text. russh-sftp replaces bytes that are not UTF-8, so a path with the replacement character could
 /// name another file.
 pub fn exact_text(path: &Path) -> Result<&str, SftpError> {

@@ -3,10 +3,17 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use fuser::{FileAttr, FileType, INodeNo};
-use mesh_sftp::file_id;
+use mesh_sftp::{file_id, link_count};
 use nix::libc;
 use nix::unistd::{Gid, Uid};
 use russh_sftp::protocol::FileAttributes;
+
+/// The first inode number that is derived from a file's id. The nodes of a mount have lower ones.
+const FILE_NUMBER_MIN: u64 = 1 << 42;
+
+/// How many such numbers there are. They stay below 2^53, because JavaScript rounds larger ones. This is far from a
+/// power of two, so that the high bits of an id, which name the device, still distinguish files.
+const FILE_NUMBERS: u64 = 9_000_000_000_000_001;
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) struct Attributes {
@@ -16,6 +23,8 @@ pub(super) struct Attributes {
     /// In seconds since 1970, like `modified`.
     pub(super) accessed: u32,
     pub(super) modified: u32,
+    /// The number of hard links.
+    pub(super) links: u32,
     /// Differs between files that exist at the same time. An agent need not report it.
     id: Option<u64>,
 }
@@ -40,6 +49,7 @@ impl Attributes {
             size: remote.size.unwrap_or(0),
             accessed: remote.atime.unwrap_or(0),
             modified: remote.mtime.unwrap_or(0),
+            links: link_count(remote),
             id: file_id(remote),
         })
     }
@@ -64,6 +74,12 @@ impl Attributes {
             && is_between(|file| file.permissions.into())
     }
 
+    /// Returns the inode number that programs see. Each hard link of a file has its own node, but all have this number.
+    pub(super) fn file_number(&self) -> Option<INodeNo> {
+        self.id
+            .map(|id| INodeNo(FILE_NUMBER_MIN + id % FILE_NUMBERS))
+    }
+
     pub(super) fn for_kernel(&self, ino: INodeNo, (uid, gid): (Uid, Gid)) -> FileAttr {
         let time = |seconds: u32| UNIX_EPOCH + Duration::from_secs(seconds.into());
         FileAttr {
@@ -76,7 +92,7 @@ impl Attributes {
             crtime: time(self.modified),
             kind: self.kind,
             perm: self.permissions,
-            nlink: 1,
+            nlink: self.links,
             uid: uid.as_raw(),
             gid: gid.as_raw(),
             rdev: 0,

@@ -303,7 +303,13 @@ impl FileSystem {
             .client
             .extension(HARDLINK, &HardlinkExtension { oldpath, newpath });
         let result = response.done(Errno::EPERM).await;
-        self.inodes.lock().record_entry_change(parent, name);
+        let mut inodes = self.inodes.lock();
+        inodes.record_entry_change(parent, name);
+        // The file's number of links has changed.
+        inodes.record_change(ino);
+        if let Some(kernel) = self.kernel.get() {
+            kernel.inval_inode(ino, -1, 0).map_err(|_| Errno::EIO)?;
+        }
         result
     }
 
@@ -352,7 +358,14 @@ impl FileSystem {
             None => self.client.open_directory(self.path(ino).await?).await?,
         };
         let started = Instant::now();
-        let mut listed = directory.list().await?;
+        let mut listed = match directory.list().await {
+            // The position of a listing is unknown after a lost connection, so it begins again.
+            Err(error) if error == Errno::EIO => {
+                let directory = self.client.open_directory(self.path(ino).await?).await?;
+                directory.list().await?
+            }
+            other => other?,
+        };
         // Programs append these names to paths, which must stay in the volume.
         listed.retain(|(name, _)| !name.is_empty() && !name.contains(['/', '\0']));
         let kind =

@@ -64,9 +64,15 @@ impl FuseVolume {
     }
 
     fn entry(&self, ino: INodeNo, attributes: &Attributes) -> EntryResponse {
+        // fuser sends the node's number as the inode number too, so `stat` must request the attributes again. The
+        // file system's own cache answers that.
+        let duration = if attributes.file_number().is_some() {
+            Duration::ZERO
+        } else {
+            KERNEL_CACHE_DURATION
+        };
         let attributes = attributes.for_kernel(ino, self.owner);
-        let duration = KERNEL_CACHE_DURATION;
-        EntryResponse::new(duration, duration, attributes, Generation(0))
+        EntryResponse::new(duration, KERNEL_CACHE_DURATION, attributes, Generation(0))
     }
 
     async fn find(&self, parent: INodeNo, name: &str) -> Result<EntryResponse> {
@@ -76,8 +82,15 @@ impl FuseVolume {
 
     async fn describe(&self, ino: INodeNo) -> Result<AttrResponse> {
         let attributes = self.system.attributes(ino).await?;
-        let attributes = attributes.for_kernel(ino, self.owner);
-        Ok(AttrResponse::new(KERNEL_CACHE_DURATION, attributes))
+        // The kernel does not know that a change through another hard link affects this node.
+        let duration = if attributes.links > 1 {
+            Duration::ZERO
+        } else {
+            KERNEL_CACHE_DURATION
+        };
+        let number = attributes.file_number().unwrap_or(ino);
+        let attributes = attributes.for_kernel(number, self.owner);
+        Ok(AttrResponse::new(duration, attributes))
     }
 
     fn next_handle(&self) -> FileHandle {

@@ -362,11 +362,15 @@ impl Inodes {
         let Some(inode) = self.inodes.get_mut(&ino) else {
             return;
         };
-        inode.attributes = None;
+        let old = inode.attributes.take();
         inode.changes += 1;
         let parent = inode.parent;
         if let Some(parent) = self.inodes.get_mut(&parent) {
             parent.changes += 1;
+        }
+        // The other names of the file are unknown.
+        if old.is_some_and(|old| old.value.links > 1) {
+            self.expire_all();
         }
     }
 
@@ -401,7 +405,8 @@ impl Inodes {
         }
     }
 
-    /// Expires the whole cache, after it has led a program to a file that the workload has replaced or removed.
+    /// Expires the whole cache, after it has led a program to a file that the workload has replaced or removed, or
+    /// after a change to a file with several names.
     pub(super) fn expire_all(&mut self) {
         self.valid_from = Instant::now();
     }

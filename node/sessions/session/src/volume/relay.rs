@@ -16,7 +16,8 @@ use mesh_io::tasks::Tasks;
 use mesh_proto::backoff::Backoff;
 use mesh_proto::name::ServiceName;
 use mesh_sftp::{HANDLES_MAX, RawPacket, SftpError, UPGRADE, relative, stays_inside};
-use russh_sftp::protocol::Packet;
+use russh_sftp::extensions::STATVFS;
+use russh_sftp::protocol::{OpenFlags, Packet};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
 use tokio::sync::Notify;
@@ -29,10 +30,10 @@ use crate::intercept::WorkloadStream;
 /// The number of unanswered requests at which the file system has to wait. Each has about 64 KiB at most.
 const PENDING_MAX: usize = 128;
 
-/// The time without a byte from the agent after which requests fail. The agent sends a heartbeat each second.
+/// The time without a byte from the agent after which a connection is lost. It sends a heartbeat each second.
 const SILENCE_MAX: Duration = Duration::from_secs(4);
 
-/// The same after the orderly end of a connection, because the next one takes several round trips.
+/// The time without a byte from the agent after which requests fail. It leaves time to connect through another proxy.
 const RENEWAL_MAX: Duration = Duration::from_secs(10);
 
 /// The longest wait for the next response of a reachable agent, whose file system may be stuck.
@@ -51,6 +52,8 @@ pub(super) struct SftpRelay {
     pending: VecDeque<RawPacket>,
     /// Kept for the next connection, or the agent would keep their files open. The file system does not wait for them.
     closes: Vec<RawPacket>,
+    /// The time of the last byte from the agent.
+    received_at: Instant,
     /// The time from which requests fail instead of waiting for the agent.
     fail_at: Instant,
     /// The same for reads.
@@ -66,6 +69,7 @@ impl SftpRelay {
             input: BytesMut::new(),
             pending: VecDeque::new(),
             closes: Vec::new(),
+            received_at: Instant::now(),
             fail_at: Instant::now(),
             reads_fail_at: None,
             is_refused: false,
@@ -93,17 +97,11 @@ impl SftpRelay {
     ) -> io::Result<Infallible> {
         let mut closing = Tasks::new("connection of a volume");
         loop {
-            if self
-                .exchange(&mut connection.socket, &context.moved)
-                .await
-                .is_ok()
-            {
-                self.fail_at = Instant::now() + RENEWAL_MAX;
-            } else {
+            let ended = self.exchange(&mut connection.socket, &context.moved).await;
+            self.fail_at = self.received_at + RENEWAL_MAX;
+            if ended.is_err() {
                 // The agent may have executed a change, so it cannot be repeated.
-                if !self.pending.iter().all(is_repeatable) {
-                    self.fail_pending().await?;
-                }
+                self.fail_unless(is_repeatable).await?;
                 self.while_disconnected(sleep(BACKOFF_FIRST)).await?;
             }
             let old = std::mem::replace(connection, self.reconnect(context, name, uri).await?);
@@ -119,22 +117,23 @@ impl SftpRelay {
         let mut moved = pin!(moved.notified());
         let (mut sent, mut must_write, mut is_closing) = (0_usize, false, false);
         self.pending.extend(self.closes.drain(..));
-        self.fail_at = Instant::now() + SILENCE_MAX;
+        self.received_at = Instant::now();
         let mut progress_at = Instant::now();
         loop {
             if sent == 0 {
                 progress_at = Instant::now();
             } else if progress_at.elapsed() > RESPONSE_TIMEOUT {
                 self.fail_reads().await?;
-                self.fail_pending().await?;
+                self.fail_unless(RawPacket::is_read).await?;
                 return Err(ErrorKind::TimedOut.into());
             }
             while !is_closing && let Some(request) = self.pending.get(sent) {
                 output.extend_from_slice(&request.bytes);
                 (sent, must_write) = (sent + 1, true);
             }
-            let (has_room, fail_at, shuts_down) =
-                (self.pending.len() < PENDING_MAX, self.fail_at, is_closing);
+            let has_room = self.pending.len() < PENDING_MAX;
+            let lost_at = self.received_at + SILENCE_MAX;
+            let shuts_down = is_closing;
             tokio::select! {
                 biased;
                 () = &mut moved, if !is_closing => (is_closing, must_write) = (true, true),
@@ -154,7 +153,7 @@ impl SftpRelay {
                     }
                     self.deliver_all(&mut input, &mut sent, &mut progress_at).await?;
                 }
-                () = sleep_until(fail_at) => return Err(ErrorKind::TimedOut.into()),
+                () = sleep_until(lost_at) => return Err(ErrorKind::TimedOut.into()),
             }
         }
     }
@@ -174,7 +173,7 @@ impl SftpRelay {
         if self.pending.is_empty() {
             self.reads_fail_at = None;
         }
-        self.fail_at = Instant::now() + SILENCE_MAX;
+        self.received_at = Instant::now();
         Ok(())
     }
 
@@ -248,7 +247,7 @@ impl SftpRelay {
             tokio::select! {
                 output = &mut work => return Ok(output),
                 () = mesh_io::tasks::sleep_until(self.reads_fail_at), if reads > 0 => self.fail_reads().await?,
-                () = sleep_until(fail_at), if pending > reads => self.fail_pending().await?,
+                () = sleep_until(fail_at), if pending > reads => self.fail_unless(RawPacket::is_read).await?,
                 received = self.receive(), if pending < PENDING_MAX => received?,
             }
         }
@@ -267,10 +266,10 @@ impl SftpRelay {
         Ok(())
     }
 
-    /// Fails all requests but reads.
-    async fn fail_pending(&mut self) -> io::Result<()> {
+    /// Fails all requests but those that `keeps` selects.
+    async fn fail_unless(&mut self, keeps: fn(&RawPacket) -> bool) -> io::Result<()> {
         for request in std::mem::take(&mut self.pending) {
-            if request.is_read() {
+            if keeps(&request) {
                 self.pending.push_back(request);
             } else if matches!(request.decode(), Ok(Packet::Close(_)))
                 && self.closes.len() < HANDLES_MAX
@@ -286,12 +285,24 @@ impl SftpRelay {
     }
 }
 
+/// Returns whether a request changes neither the volume nor the position of a listing.
 fn is_repeatable(request: &RawPacket) -> bool {
-    use Packet::{Close, Fstat, Init, Lstat, Read, ReadLink, Stat};
-    matches!(
-        request.decode(),
-        Ok(Init(_) | Close(_) | Read(_) | Stat(_) | Lstat(_) | Fstat(_) | ReadLink(_))
-    )
+    use Packet::{Close, Extended, Fstat, Init, Lstat, Open, OpenDir, Read, ReadLink, Stat};
+    match request.decode() {
+        Ok(Open(open)) => OpenFlags::READ.contains(open.pflags),
+        Ok(Extended(extended)) => extended.request == STATVFS,
+        other => matches!(
+            other,
+            Ok(Init(_)
+                | OpenDir(_)
+                | Close(_)
+                | Read(_)
+                | Stat(_)
+                | Lstat(_)
+                | Fstat(_)
+                | ReadLink(_))
+        ),
+    }
 }
 
 fn is_safe_link(link: &str, response: &RawPacket) -> bool {

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::time::UNIX_EPOCH;
 
 use cap_std::fs::{Dir, DirBuilder, DirBuilderExt as _, Metadata, MetadataExt as _};
-use mesh_sftp::{SftpError, set_file_id};
+use mesh_sftp::{SftpError, set_file_id, set_link_count};
 use nix::sys::stat::{UtimensatFlags, utimensat};
 use nix::sys::time::TimeSpec;
 use russh_sftp::protocol::{FileAttributes, OpenFlags};
@@ -33,6 +33,7 @@ pub(super) fn describe(file: &Metadata, path: Option<&Path>) -> FileAttributes {
     };
     if file.is_file() {
         set_file_id(&mut attributes, file.ino() ^ file.dev().rotate_left(32));
+        set_link_count(&mut attributes, file.nlink());
     }
     attributes
 }

@@ -378,7 +378,7 @@ pub(super) fn open_file(
 }
 
 /// Returns whether `git clone` is linking a file of one repository into another. It then compares their inode numbers,
-/// which always differ in a mount, and fails. If the link is refused, it copies the file.
+/// which differ in a mount with sshfs, and fails. If the link is refused, it copies the file.
 fn is_link_of_git_clone(root: &Dir, old: &Path, new: &Path) -> bool {
     old.ancestors()
         .filter(|directory| directory.ends_with("objects"))
