@@ -50,7 +50,7 @@ fn openrc_starts_an_agent_that_reaches_a_local_name() -> Result {
         .args(namespaces)
         .args(["mmdebstrap", "--mode=root", "--variant=essential"]);
     create.args([
-        "--include=openrc,busybox,iproute2,avahi-daemon,libnss-mdns",
+        "--include=openrc,busybox,iproute2,avahi-daemon,libnss-mdns,dnsmasq-base",
         "bookworm",
     ]);
     must_finish(create.arg(&root))?;

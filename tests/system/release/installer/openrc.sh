@@ -8,10 +8,12 @@ echo 'nameserver 127.0.0.1' >/etc/resolv.conf
 printf '[server]\nhost-name=nas\nenable-dbus=no\nuse-ipv6=no\nallow-interfaces=lan\n' >avahi.conf
 avahi-daemon --daemonize --no-chroot --file /tmp/avahi.conf
 busybox httpd -p 192.0.2.7:80 -h /tmp/release >/dev/null 2>&1
+# It answers "no such name" to the query for IPv6.
+dnsmasq --conf-file=/dev/null --pid-file= --user=root --no-resolv --local=/#/ --address=/web.example.org/192.0.2.7 >/dev/null 2>&1
 eventually getent ahosts nas.local
 
 serves() {
-    wget -q -O page http://127.0.0.1:8080/install.sh && cmp page install.sh
+    wget -q -O page "http://127.0.0.1:${1:-8080}/install.sh" && cmp page install.sh
 }
 
 if [ "$0" = first ]; then
@@ -25,7 +27,8 @@ if [ "$0" = first ]; then
     mesh certs bundle proxy p1 --proxy 127.0.0.1 --output p1.join
     mesh certs bundle agent a1 --proxy 127.0.0.1 --output a1.join
     printf '%s\n' 'join = "p1.join"' '[[ingress]]' 'kind = "tcp"' 'listen = "127.0.0.1:8080"' 'agent = "a1"' \
-        'target = "service:nas"' >p1.toml
+        'target = "service:nas"' '[[ingress]]' 'kind = "tcp"' 'listen = "127.0.0.1:8081"' 'agent = "a1"' \
+        'target = "service:web"' >p1.toml
 fi
 mesh --config p1.toml >p1.log 2>&1 &
 mkdir /run/openrc
@@ -58,8 +61,10 @@ process=$(agent)
 echo '# mine' >>/etc/init.d/mesh.a1
 mesh setup agent a1.join --allow 127.0.0.1:22
 mesh setup allow nas=nas.local:80
+mesh setup allow web=web.example.org:80
 rc-service mesh.a1 reload
 eventually serves
+eventually serves 8081
 [ "$(agent)" = "$process" ]
 
 sh install.sh

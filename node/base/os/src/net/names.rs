@@ -1,7 +1,8 @@
 //! Resolves host names as the host's own programs do.
 //!
-//! A static binary knows only `/etc/hosts` and DNS, because it cannot load the modules of NSS. It asks `getent` for the
-//! names that those provide: `nas.local` from multicast DNS, and `nas` from WINS, LLMNR or libvirt.
+//! A static binary knows only `/etc/hosts` and DNS, because it cannot load the modules of NSS. It also finds no
+//! address if the DNS server has one for IPv4, but rejects the query for IPv6, as dnsmasq can. It therefore asks `getent`
+//! for each name that it cannot resolve.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -37,9 +38,7 @@ pub async fn lookup_host(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
         .await
         .map(Vec::from_iter)
     {
-        Err(error) if LACKS_NSS && !host.contains('.') => {
-            Box::pin(ask_host(host, port)).await.ok_or(error)
-        }
+        Err(error) if LACKS_NSS => Box::pin(ask_host(host, port)).await.ok_or(error),
         result => result,
     }
 }

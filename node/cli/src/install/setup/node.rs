@@ -1,6 +1,6 @@
 //! The node of this host whose config a command changes.
 
-use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -9,6 +9,7 @@ use mesh_config::{
     Format, IngressConfig, ProxySpec, ReloadPlan, Resolved, RoleSpec, Settings, WarningKind,
 };
 use mesh_os::fs::Lock;
+use mesh_os::net::lookup_host;
 use mesh_proto::grant::Grant;
 use mesh_proto::name::{AgentRef, NodeName};
 use mesh_proto::principal::Principal;
@@ -197,9 +198,9 @@ pub(super) fn public_addresses(spec: &ProxySpec) -> Vec<String> {
         .and_then(|it| it.parse::<SocketAddr>().ok());
     // One of several proxies advertises only its own address, so no file has their common name.
     if let Some(own) = own.filter(|own| !own.ip().is_loopback()) {
-        let usual = format!("proxy.{}:{}", common.cluster, own.port());
+        let usual = format!("proxy.{}", common.cluster);
         if resolves_to(&usual, own.ip()) {
-            return vec![usual];
+            return vec![format!("{usual}:{}", own.port())];
         }
     }
     advertised.clone()
@@ -414,7 +415,7 @@ fn check_default(file: &Path, installed: &Resolved, staged: &Resolved) -> Result
     Ok(())
 }
 
-fn resolves_to(address: &str, ip: IpAddr) -> bool {
-    let found = address.to_socket_addrs();
-    found.is_ok_and(|mut found| found.any(|it| it.ip() == ip))
+fn resolves_to(host: &str, ip: IpAddr) -> bool {
+    let found = block_on(async { Ok(lookup_host(host, 0).await.unwrap_or_default()) });
+    found.is_ok_and(|found| found.iter().any(|it| it.ip() == ip))
 }

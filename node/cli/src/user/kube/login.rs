@@ -15,12 +15,13 @@ use http_body_util::Full;
 use mesh_api::admin_api::UserIngress;
 use mesh_api::kube::{self, SERVICE};
 use mesh_io::http::fetch;
+use mesh_os::net::lookup_host;
 use mesh_proto::name::NodeName;
 use mesh_proto::refusal::Reason;
 use mesh_proto::target::Target;
 use mesh_user::{DialError, Request, UserClient};
 use serde_json::Value;
-use tokio::net::{TcpStream, lookup_host};
+use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
@@ -217,9 +218,9 @@ async fn host_of(proxies: &[String], reached: SocketAddr) -> String {
         .collect();
     let reached: IpAddr = reached.ip().to_canonical();
     for host in &hosts {
-        let found = timeout(PROBE_TIMEOUT, lookup_host(format!("{host}:0"))).await;
-        if let Ok(Ok(mut addresses)) = found
-            && addresses.any(|address| address.ip() == reached)
+        let found = timeout(PROBE_TIMEOUT, lookup_host(host.trim_matches(['[', ']']), 0)).await;
+        if let Ok(Ok(addresses)) = found
+            && addresses.iter().any(|address| address.ip() == reached)
         {
             return host.clone();
         }
