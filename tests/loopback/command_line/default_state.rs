@@ -71,6 +71,45 @@ async fn a_proxy_keeps_its_records_but_not_those_of_an_earlier_cluster() -> Resu
     Ok(())
 }
 
+#[tokio::test]
+async fn a_deny_list_outlasts_a_rotation_but_reaches_no_cluster_of_the_same_name() -> Result {
+    let home = tempfile::tempdir()?;
+    let start_agent = |fleet: &Fleet, logged: &str| {
+        let command = fleet.agent("a1", &fleet.addresses()).command()?;
+        start(at_home(command, home.path()), logged)
+    };
+    let old = Fleet::new(1, 1)?;
+    let rotated = Fleet::new(1, 1)?;
+    let proxy = start_proxy(&old, home.path())?;
+    let agent = start_agent(&old, "connected to a proxy")?;
+    let admin = old.proxies[0].url();
+
+    // Only a reload has both authorities.
+    let mut authorities = fs::read_to_string(old.dir().join("ca.pem"))?;
+    authorities.push_str(&fs::read_to_string(rotated.dir().join("ca.pem"))?);
+    old.write("ca.pem", &authorities)?;
+    until("both nodes have recorded the new authority", || {
+        ["proxy/proxy-1", "agent/a1"].iter().all(|node| {
+            let owner = fs::read_to_string(state_dir(home.path(), node).join("owner"));
+            owner.is_ok_and(|text| text.lines().count() == 3)
+        })
+    })
+    .await?;
+    drop(agent);
+    old.exits(&["certs", "deny", "agent:a1", "--admin", &admin], 0)?;
+    drop(proxy);
+
+    let same_names = Fleet::new(1, 1)?;
+    let proxy = start_proxy(&same_names, home.path())?;
+    let agent = start_agent(&same_names, "connected to a proxy")?;
+    ensure!(agent.log().contains("a1@2"), "{}", agent.log());
+    drop((proxy, agent));
+
+    let _proxy = start_proxy(&rotated, home.path())?;
+    start_agent(&rotated, "is denied by proxy-1")?;
+    Ok(())
+}
+
 #[test]
 fn a_second_process_of_a_node_starts() -> Result {
     let home = tempfile::tempdir()?;

@@ -117,7 +117,7 @@ pub use auth_files::AuthFiles;
 pub use checker::LINES_FILE_BYTES_MAX;
 pub use config_digest::ConfigDigest;
 pub use cores::DefaultShards;
-pub use default_state::DefaultStateDir;
+pub use default_state::{DefaultStateDir, StateOwner};
 pub use deny_list::InvalidDenyEntry;
 pub use deny_list::{DenyEntry, DenyList, SharedDenials};
 pub use errors::{ConfigError, ConfigErrors, Place, Warning, WarningKind, truncated};

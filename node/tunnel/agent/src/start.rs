@@ -13,6 +13,7 @@ use mesh_link::instance;
 use mesh_link::observe::metrics::{MetricsError, NodeMetrics, shards};
 use mesh_link::program::Error;
 use mesh_link::quic::stall::StallBudget;
+use mesh_link::quic::state_dir::keep_owner;
 use mesh_pool::leave::Leave;
 use mesh_pool::metrics::AgentMetrics;
 use mesh_pool::{PoolContext, PoolParts};
@@ -124,6 +125,10 @@ impl RunningAgent {
         let mut background = Tasks::new("background work of an agent");
         background.spawn_on(context.pool.budget.clone().enforce(), &first);
         background.spawn_on(denials::persist(context.identity.clone()), &first);
+        let owner = keep_owner(context.pool.config.clone(), |config| {
+            (&config.renewal, &config.common.credentials)
+        });
+        background.spawn_on(owner, &first);
         let renewals = context.renewals.clone();
         background.spawn_on(renewal::run(context.identity.clone(), renewals), &first);
         background.spawn_on(health::run(context.serve.health.clone()), &first);

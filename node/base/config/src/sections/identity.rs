@@ -140,7 +140,7 @@ fn default_state(check: &Checker<'_>, loaded: &LoadedCredentials) -> Option<Defa
         return None;
     }
     let config = check.main_file.as_deref();
-    DefaultStateDir::find(credentials.identity(), config, loaded.files.cert())
+    DefaultStateDir::find(credentials, config, loaded.files.cert())
 }
 
 /// Returns the place that the config names.

@@ -9,14 +9,19 @@
 use std::fs::{self, File, Metadata, TryLockError};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use certs::Credentials;
-use data_encoding::BASE64;
+use mesh_config::{RenewalSettings, StateOwner};
 use mesh_files::atomic::{self, Durability, FileAccess};
 use mesh_files::read::FileKinds;
+use mesh_io::disk::run_blocking;
+use mesh_io::live::Live;
 use mesh_os::fs::{is_elevated, is_own, other_readers};
 use mesh_quic::keys::EndpointKeys;
 use rand::Rng;
+
+use crate::log_target;
 
 /// The state directory could not be used.
 #[derive(Debug, thiserror::Error)]
@@ -174,10 +179,65 @@ impl StateDir {
     }
 }
 
+/// Writes the owner of a node's default directory, at the start and after each change of its authorities. A node can pass
+/// through a whole rotation of the CA by reloads, and its next start must still find the directory.
+///
+/// `parts` selects the settings from the config of a proxy or an agent.
+#[doc(hidden)]
+pub async fn keep_owner<T: Send + Sync>(
+    config: Arc<Live<T>>,
+    parts: fn(&T) -> (&RenewalSettings, &Arc<Credentials>),
+) {
+    let mut changes = config.changes();
+    let mut written = None;
+    loop {
+        let Some(wanted) = wanted_owner(&config, parts) else {
+            return;
+        };
+        if written.as_ref() != Some(&wanted) {
+            let (directory, owner) = wanted.clone();
+            let write = move || write_owner(&directory, &owner);
+            let result = run_blocking(&wanted.0, write).await.flatten();
+            match result {
+                Ok(()) => written = Some(wanted),
+                // The same error prevents saving the state itself, which reports it.
+                Err(error) => {
+                    tracing::debug!(target: log_target::IO, %error, "cannot write the owner of the default state directory");
+                }
+            }
+        }
+        changes.changed().await;
+    }
+}
+
+/// Returns the default directory and its owner, if it needs one.
+fn wanted_owner<T>(
+    config: &Live<T>,
+    parts: fn(&T) -> (&RenewalSettings, &Arc<Credentials>),
+) -> Option<(PathBuf, StateOwner)> {
+    let config = config.now();
+    let (renewal, credentials) = parts(&config);
+    let default = renewal.default_state.as_ref()?;
+    default
+        .needs_owner
+        .then(|| (default.path.clone(), StateOwner::of(credentials)))
+}
+
+fn write_owner(directory: &Path, owner: &StateOwner) -> io::Result<()> {
+    let path = directory.join(StateOwner::FILE_NAME);
+    let text = owner.to_text();
+    if read_bounded(&path).is_ok_and(|previous| previous == text.as_bytes()) {
+        return Ok(());
+    }
+    if !directory.exists() {
+        mesh_os::fs::create_private_dir_all(directory)?;
+    }
+    write_private(&path, text.as_bytes())
+}
+
 const KEYS: &str = "quic.key";
 const EPOCH: &str = "epoch";
 const LOCK: &str = "lock";
-const OWNER: &str = "owner";
 
 /// Whether an error shows that this process has no such place to write, unlike a full or damaged disk.
 pub(crate) fn is_unavailable(error: &io::Error) -> bool {
@@ -190,30 +250,21 @@ pub(crate) fn is_unavailable(error: &io::Error) -> bool {
     )
 }
 
-/// Writes `owner`: a line with the identity, and one with the key of each authority. First removes `records` if the
-/// file names another owner. One common authority is enough, so that the records outlast a rotation of the CA.
+/// Writes the [`StateOwner`]. First removes `records` if the file names another one.
 fn claim(
     directory: &Path,
     credentials: &Credentials,
     records: &[PathBuf],
 ) -> Result<(), StateError> {
-    let path = directory.join(OWNER);
-    let identity = credentials.identity().to_string();
-    let authorities: Vec<String> = credentials
-        .authority_keys()
-        .map(|key| BASE64.encode(key))
-        .collect();
+    let path = directory.join(StateOwner::FILE_NAME);
+    let owner = StateOwner::of(credentials);
     if let Some(previous) = read(&path)? {
-        let previous = String::from_utf8_lossy(&previous);
-        let mut lines = previous.lines();
-        let is_same = lines.next() == Some(&identity)
-            && lines.any(|line| authorities.iter().any(|key| key == line));
+        let is_same = owner.is_named_in(&previous);
         for record in records.iter().filter(|record| !is_same && record.exists()) {
             fs::remove_file(record).map_err(StateError::io(record))?;
         }
     }
-    let text = format!("{identity}\n{}\n", authorities.join("\n"));
-    replace(&path, text.as_bytes())
+    replace(&path, owner.to_text().as_bytes())
 }
 
 /// Locks that keep other processes out of the directory.

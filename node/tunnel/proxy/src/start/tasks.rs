@@ -8,6 +8,7 @@ use mesh_link::connect::Transports;
 use mesh_link::denied;
 use mesh_link::hooks::Hooks;
 use mesh_link::observe::metrics::MetricsError;
+use mesh_link::quic::state_dir::keep_owner;
 use mesh_pool::metrics::AgentMetrics;
 use mesh_pool::tunnel::PoolParts;
 use prometheus::Registry;
@@ -135,6 +136,10 @@ impl ProxyNode {
             let denials = settings.denials.clone();
             tasks.spawn_until(cut, denials.save_to(directory.join(denied::FILE_NAME)));
         }
+        let owner = keep_owner(settings.config.clone(), |config| {
+            (&config.renewal, &config.common.credentials)
+        });
+        tasks.spawn_until(cut, owner);
         if let Some(state_dir) = state_dir {
             tasks.spawn_until(cut, history.clone().store(state_dir));
         }
