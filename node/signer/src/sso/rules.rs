@@ -16,6 +16,11 @@ use super::token;
 const EMAIL: &str = "email";
 const EMAIL_VERIFIED: &str = "email_verified";
 
+const GOOGLE: &str = "https://accounts.google.com";
+
+/// The domains in which only Google creates addresses.
+const GMAIL_DOMAINS: [&str; 2] = ["gmail.com", "googlemail.com"];
+
 /// The characters of the hash in a name. They have 80 bits, so no person can choose a value with the hash of another.
 const HASH_CHARS: usize = 16;
 
@@ -81,7 +86,16 @@ pub(super) fn address<'a>(keys: &SsoKeys, claims: &'a Claims) -> Option<&'a str>
 }
 
 fn is_verified(keys: &SsoKeys, claims: &Claims) -> bool {
-    keys.trust_email || has(claims, EMAIL_VERIFIED, "true")
+    keys.trust_email || (has(claims, EMAIL_VERIFIED, "true") && !is_foreign_to_google(claims))
+}
+
+/// Whether a private Google account has an address that Google does not manage. Google has verified it only once, so it
+/// may belong to another person by now. Only the accounts of a Workspace have the claim `hd`.
+fn is_foreign_to_google(claims: &Claims) -> bool {
+    let is_gmail = text_of(claims, EMAIL)
+        .and_then(|address| address.rsplit_once('@'))
+        .is_some_and(|(_, domain)| GMAIL_DOMAINS.contains(&domain.to_ascii_lowercase().as_str()));
+    token::has_issuer(claims, GOOGLE) && text_of(claims, "hd").is_none() && !is_gmail
 }
 
 /// Adds the claims of `userinfo` that the token lacks.
@@ -108,7 +122,9 @@ pub(super) fn person(
 ) -> Result<(NodeName, Vec<UserGroup>), String> {
     let mut claims = claims.clone();
     if !is_verified(keys, &claims) && claims.remove(EMAIL).is_some() && keys.name_claim == EMAIL {
-        return Err(if claims.contains_key(EMAIL_VERIFIED) {
+        return Err(if has(&claims, EMAIL_VERIFIED, "true") {
+            "the address is that of a private Google account (the claim hd is missing): log in with an account of the Workspace"
+        } else if claims.contains_key(EMAIL_VERIFIED) {
             "the provider has not verified the address (email_verified is not true), and sso.trust_email is not set"
         } else {
             "the claim email_verified is missing, and sso.trust_email is not set"

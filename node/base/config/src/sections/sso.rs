@@ -40,8 +40,6 @@ const FILE_BYTES_MAX: u64 = 256 << 10;
 /// The claims that every token of an issuer has, or that its holder chooses. They identify no job.
 const COMMON_CLAIMS: [&str; 2] = ["iss", "aud"];
 
-const GOOGLE: &str = "https://accounts.google.com";
-
 section! {
     SsoSection, stored in SsoKeys {
         /// The OpenID Connect provider at which people log in, exactly as its tokens name it.
@@ -266,15 +264,6 @@ impl SsoKeys {
             check.warn(
                 &key!(sso),
                 Remedy::from("lets no person log in: add ").list_section("sso.group"),
-            );
-        }
-        let lacks_domain = |rule: &GroupRule| !rule.claims.contains_key("hd");
-        if self.issuer.as_deref() == Some(GOOGLE)
-            && let Some(index) = self.group.iter().position(lacks_domain)
-        {
-            check.warn(
-                &key!(sso.group[index].claims),
-                "also matches private Google accounts, which can have an address of your domain: add the claim hd",
             );
         }
     }

@@ -138,6 +138,31 @@ fn an_unverified_address_matches_no_rule() {
 }
 
 #[test]
+fn google_verifies_only_the_addresses_that_it_manages() {
+    let mut keys = keys(&[
+        ("ops", "email", "ann@example.com"),
+        ("ops", "email", "ann@gmail.com"),
+    ]);
+    keys.other_domains = vec!["gmail.com".parse().unwrap()];
+    for (issuer, email, workspace, is_accepted) in [
+        (GOOGLE, "ann@example.com", Some("example.com"), true),
+        (GOOGLE, "ann@example.com", None, false),
+        ("accounts.google.com", "ann@example.com", None, false),
+        (GOOGLE, "ann@Gmail.com", None, true),
+        ("https://id.example.com", "ann@example.com", None, true),
+    ] {
+        let token =
+            json!({ "iss": issuer, "email": email, "email_verified": true, "hd": workspace });
+        let ann = claims(&token);
+        assert_eq!(address(&keys, &ann).is_some(), is_accepted, "{token}");
+        match person(&keys, &ann) {
+            Ok(_) => assert!(is_accepted, "{token}"),
+            Err(error) => assert!(!is_accepted && error.contains("hd is missing"), "{error}"),
+        }
+    }
+}
+
+#[test]
 fn userinfo_confirms_only_its_own_address() {
     for (token, userinfo, is_verified) in [
         (
