@@ -186,6 +186,32 @@ fn a_follower_replaces_the_source_and_keeps_its_denials() -> Result {
 }
 
 #[test]
+fn a_new_source_publishes_no_older_files() -> Result {
+    run("a_new_source_publishes_no_older_files", async |world| {
+        let mut hosts = Hosts::start(world, 3).await?;
+
+        let saved = hosts.saved(1)?;
+        write_copy(&hosts, 1, &saved)?;
+        hosts
+            .change(0, "shared/web.tokens", &tokens(&["ann"]))
+            .await?;
+        hosts.stop(0).await?;
+        ensure!(hosts.reconfigure(1, SOURCE).await.is_err());
+        assert_eq!(hosts.admitted(1).await?, "ann alice");
+
+        // A proxy that has stopped following has no copy with which to compare them.
+        hosts.reconfigure(1, "dial_needs_grant = true").await?;
+        hosts.reconfigure(1, SOURCE).await?;
+        hosts.reconfigure(2, "follow = 'proxy-2'").await?;
+        assert_eq!(
+            [hosts.admitted(1).await?, hosts.admitted(2).await?],
+            ["", "ann alice"]
+        );
+        hosts.reports(1, &["--from proxy-3"])
+    })
+}
+
+#[test]
 fn a_new_source_that_had_rejected_a_snapshot_is_behind() -> Result {
     run(
         "a_new_source_that_had_rejected_a_snapshot_is_behind",

@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use mesh_api::admin_api::{Follower, FollowerState};
-use mesh_config::snapshot::{SavedSnapshot, SharedFiles};
+use mesh_config::snapshot::{Lineage, SavedSnapshot, SharedFiles};
 use mesh_proto::name::NodeName;
 use mesh_proto::wire::MEMBERS_MAX;
 
@@ -54,7 +54,7 @@ impl Snapshots {
     ) -> Option<Closure> {
         let before = state.saved.clone();
         if state.saved.source.as_ref() != Some(&self.settings.name) {
-            self.become_source(state);
+            self.become_source(state, files);
         }
 
         state.end_following();
@@ -130,13 +130,23 @@ impl Snapshots {
     }
 
     /// Makes this proxy the source of the saved snapshot. A former follower continues the lineage of its copy.
-    fn become_source(&self, state: &mut State) {
+    ///
+    /// The load has compared `files` with that copy. Without a copy, or with a weaker default, they begin a new lineage,
+    /// so that each follower is ahead until the operator decides.
+    fn become_source(&self, state: &mut State, files: &SharedFiles) {
         let former = std::mem::take(&mut state.saved);
+        let continues_copy = former
+            .copy
+            .is_some_and(|copy| files.dial_needs_grant || !copy.dial_needs_grant);
         state.run = None;
         state.saved = SavedSnapshot {
             source: Some(self.settings.name.clone()),
             // The lineage of the files in force, which is older than `former.lineage` after a rejected snapshot.
-            lineage: former.applied,
+            lineage: if continues_copy {
+                former.applied
+            } else {
+                Lineage::default()
+            },
             deny: former.deny,
             is_current: true,
             ..SavedSnapshot::default()
