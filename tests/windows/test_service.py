@@ -141,7 +141,8 @@ class Service(ServiceCase):
         web = self.serve(targets.hello)
         self.assertIn("checks: ok", self.mesh("setup", "allow", f"web=http://{web.address}").out)
         self.assertEqual(targets.get(f"http://127.0.0.1:{self.port_to('service:web')}/"), "hello")
-        self.mesh("setup", "allow", "web", "--remove")
+        # The rule 127.0.0.1:* also covers its address.
+        self.assertIn("still allows", self.mesh("setup", "allow", "web", "--remove", status=1).out)
         self.assertEqual(json.loads(self.mesh("status", "--json").out)["agent"]["services"], [])
 
     def test_two_services(self):

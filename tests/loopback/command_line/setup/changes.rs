@@ -115,6 +115,8 @@ fn a_wildcard_site_orders_on_demand_and_takes_a_password() -> Result {
     let password = "setup password *.share.localhost bob --dir first";
     expect(dir, password, 0, "password: ")?;
     ensure!(file.with_extension("tokens").exists());
+    let with_dot = "setup site *.share.localhost. --remove --dir first";
+    expect(dir, with_dot, 2, "nothing was changed")?;
     expect(dir, &format!("{site} --remove"), 0, "removed")?;
     ensure!(!file.exists() && !file.with_extension("tokens").exists());
     for name in ["*", "*.", "a.*.localhost", "*.*.localhost"] {
@@ -219,7 +221,7 @@ fn additions_to_an_agent_survive_each_other_and_a_repeated_setup() -> Result {
     expect(
         dir,
         "setup allow 127.0.0.1:3 --remove --dir agent",
-        0,
+        1,
         "still allows 127.0.0.1:3",
     )?;
     let list = "setup allow udp:127.0.0.1:7,db=unix:/run/a,b --dir agent --dry-run";
@@ -287,6 +289,7 @@ fn the_reload_of_an_earlier_edit_does_not_complete_a_removal() -> Result {
     proxy.reloads_after(|| proxy.signal("HUP"))?;
     fs::remove_file(&site)?;
     removal.signal("CONT")?;
+    assert_eq!(removal.wait()?.code(), Some(1), "{}", removal.log());
     removal.wait_for_log("proxy-1 has not read all changes")?;
 
     // The repeated command changes no file, and must wait all the same.
@@ -340,7 +343,7 @@ fn what_stays_reachable_is_named() -> Result {
     expect(
         dir,
         &format!("{port} 127.0.0.1:1 --remove"),
-        0,
+        1,
         "stays open",
     )?;
     expect(

@@ -207,7 +207,7 @@ async fn passwords_and_users_are_removed_beside_a_typo() -> Result {
     hosts.edit(FIRST, "[admin]", "typo\n[admin]")?;
     let new = password(&hosts.change(
         "password app.localhost carol --replace",
-        0,
+        1,
         "does not work yet",
     )?)?;
     probe::until("carol's first password is refused", || is_refused(&carol)).await?;
@@ -502,7 +502,7 @@ async fn a_promotion_is_not_complete_after_another_reload() -> Result {
     second.logs_after("nothing has changed", || second.signal("HUP"))?;
     fs::write(hosts.path(SECOND), new)?;
     promotion.signal("CONT")?;
-    ensure!(promotion.wait()?.success(), "{}", promotion.log());
+    assert_eq!(promotion.wait()?.code(), Some(1), "{}", promotion.log());
     promotion.wait_for_log("proxy-2 has not read all changes")?;
     promotion.wait_for_log("proxy-2 is not the source yet")?;
     second.reloads_after(|| second.signal("HUP"))?;

@@ -212,6 +212,64 @@ fn a_removal_beside_a_typo_is_written_and_says_what_stays_in_force() -> Result {
 }
 
 #[test]
+fn only_a_removed_password_succeeds_while_the_proxy_rejects_its_config() -> Result {
+    let temporary = tempfile::tempdir()?;
+    let dir = temporary.path();
+    set_up_proxy(dir)?;
+    let setup = |line: &str, code, part: &str| {
+        expect(dir, &format!("setup {line} --dir first"), code, part)
+    };
+    let site = "site a.localhost --agent a1 --target service:web";
+    setup(&format!("{site} --password bob"), 0, "wrote")?;
+    let mut proxy = Process::start(dir, &["--config", "first/proxy-1.toml"])?;
+    proxy.wait_for_log("proxy started")?;
+    // Only the running proxy finds this error.
+    let listener = TcpListener::bind("127.0.0.1:0")?;
+    let held = listener.local_addr()?;
+    let ingress = format!(
+        "[[ingress]]\nkind = 'tcp'\nlisten = '{held}'\nagent = 'a1'\ntarget = 'service:ssh'\n"
+    );
+    fs::write(dir.join("first/shared/own.toml"), ingress)?;
+
+    setup("password a.localhost carol", 1, "was rejected")?;
+    setup("password a.localhost bob --remove", 0, "was rejected")?;
+    setup("site a.localhost --remove", 1, "was rejected").map(drop)
+}
+
+#[test]
+fn a_removal_fails_if_another_file_has_its_subject() -> Result {
+    let temporary = tempfile::tempdir()?;
+    let dir = temporary.path();
+    let address = set_up_proxy(dir)?;
+    let grant = "[[grant]]\nwho = ['group:ops', 'group:dev-*']\nmay = ['dial']\n";
+    fs::write(dir.join("first/shared/own.toml"), grant)?;
+    for (group, code, part) in [("ops", 1, "still has a grant"), ("dev-1", 0, "also apply")] {
+        let line = format!("setup user group:{group} --remove --dir first");
+        expect(dir, &line, code, part)?;
+    }
+
+    let bundle = "certs bundle agent a1 --dir first/signer --output a1.join";
+    expect(dir, &format!("{bundle} --proxy {address}"), 0, "wrote")?;
+    fs::create_dir_all(dir.join("agent/conf.d"))?;
+    let service =
+        |name, port| format!("[[service]]\nname = '{name}'\naddress = '127.0.0.1:{port}'\n");
+    let main = "role = 'agent'\njoin = '../a1.join'\ninclude = 'conf.d'\n";
+    fs::write(
+        dir.join("agent/a1.toml"),
+        format!("{main}{}", service("ssh", 1)),
+    )?;
+    fs::write(dir.join("agent/conf.d/db.toml"), service("db", 2))?;
+    for (name, code, part) in [
+        ("service:ssh", 0, "- name = 'ssh'"),
+        ("db", 1, "still has the entry"),
+    ] {
+        let line = format!("setup allow {name} --remove --dir agent");
+        expect(dir, &line, code, part)?;
+    }
+    Ok(())
+}
+
+#[test]
 fn a_removal_keeps_the_passwords_that_a_file_with_a_typo_uses() -> Result {
     let temporary = tempfile::tempdir()?;
     let dir = temporary.path();

@@ -5,9 +5,10 @@ mod entries;
 mod record;
 
 use clap::Args;
-use mesh_config::{ConfigFiles, RoleSpec, Warning, WarningKind};
+use mesh_config::{AgentSpec, ConfigFiles, RoleSpec, Warning, WarningKind};
 use mesh_os::Feature;
 use mesh_os::shell::Shell;
+use mesh_proto::allow::AllowRule;
 use mesh_proto::remedy::Remedy;
 use mesh_proto::target::{IpProtocol, Target};
 
@@ -80,6 +81,17 @@ pub(super) fn run(args: &AllowArgs) -> Result<(), CliError> {
     plan.file(path, &text, Content::Changed, host.config_owner);
 
     // A broader rule or an included file can outweigh the change.
+    for entry in &targets {
+        if args.change.remove && has_entry(&spec, entry) {
+            plan.warnings.push(Finding::error(
+                "allow",
+                format!("the agent still has the entry {entry}"),
+                Remedy::from("remove it from the file that ")
+                    .command("config show")
+                    .then(" names"),
+            ));
+        }
+    }
     for (protocol, target) in targets.iter().filter_map(Entry::single_target) {
         let is_allowed = spec.allow.permits(protocol, &target);
         let is_name = matches!(target, Target::Host { .. });
@@ -99,12 +111,20 @@ pub(super) fn run(args: &AllowArgs) -> Result<(), CliError> {
             _ => continue,
         };
         let found = format!("the agent {problem} {}", protocol.to(&target));
-        plan.warnings.push(Finding::warning("allow", found, remedy));
+        plan.warnings.push(Finding::error("allow", found, remedy));
     }
     if let Some(first) = given.first().filter(|_| !args.change.remove) {
         plan.next = publishing_step(spec.common.name.as_str(), first);
     }
     execute(plan, &host, options)
+}
+
+/// Whether the agent has the service or the rule, in any file and in any spelling.
+fn has_entry(spec: &AgentSpec, entry: &Entry) -> bool {
+    let mut services = spec.services.iter();
+    let rule = entry.to_string().parse::<AllowRule>();
+    services.any(|service| service.name.as_str() == entry.name())
+        || rule.is_ok_and(|rule| spec.allow.0.contains(&rule))
 }
 
 /// Returns those warnings of a config that concern its allow rules.

@@ -59,6 +59,7 @@ pub(super) fn run(args: &DenyArgs) -> Result<(), CliError> {
             let remedy = "write the entry as that file has it";
             plan.warnings.push(Finding::warning("deny", found, remedy));
         }
+        plan.checks.push(Check::Lifts(line));
         return execute(plan, &host, &args.change.host);
     }
 

@@ -33,6 +33,7 @@ pub(super) fn execute(mut plan: Plan, host: &Host, args: &HostArgs) -> Result<()
     let is_new_job = host.init().is_some() && !plan.config.exists();
     plan.check_ports(&|| own_port(&plan).filter(|_| !is_new_job))?;
     check_own_address(&plan, &changes, args.dry_run)?;
+    let needs_valid_config = plan.needs_valid_config();
     let stays_invalid = note_remaining_errors(&mut plan);
     if let Some(finding) = agent::name_in_use(&plan) {
         if !args.dry_run {
@@ -88,6 +89,10 @@ pub(super) fn execute(mut plan: Plan, host: &Host, args: &HostArgs) -> Result<()
         && changes.paths().next().is_none()
         && plan.ports.iter().all(PlannedPort::is_in_use);
     let started = host.start(&plan.units, is_current);
+    if is_reloaded && node.is_none() && plan.units.is_empty() {
+        // The change may have corrected the errors that hid the admin listener.
+        node = find_node(&plan.config);
+    }
     if is_reloaded && node.is_none() {
         let found = "cannot check the change, because the config was invalid before it";
         plan.warnings
@@ -107,7 +112,7 @@ pub(super) fn execute(mut plan: Plan, host: &Host, args: &HostArgs) -> Result<()
     findings.extend(node.as_ref().and_then(|it| it.as_ref().err()).cloned());
     let node = node.and_then(Result::ok);
     findings.extend(block_on(async {
-        Ok(verify::findings(&plan.checks, node.as_ref()).await)
+        Ok(verify::findings(&plan.checks, node.as_ref(), needs_valid_config).await)
     })?);
     let propagation = match (&proxy, &node) {
         (Some(spec), Some(node)) if stays_invalid => {

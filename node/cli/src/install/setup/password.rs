@@ -21,7 +21,7 @@ use super::site::{
     PLACEHOLDER, check_target, dns_name, file_name, name_and_path, proxy_name, site_path,
 };
 use super::{load, sources};
-use crate::operate::checks::Finding;
+use crate::operate::checks::{Finding, Health};
 use crate::terminal::error::{CliError, failed, usage};
 use crate::terminal::program::PROGRAM;
 
@@ -85,12 +85,17 @@ pub(super) fn run(args: &PasswordArgs) -> Result<(), CliError> {
         }
         Some(person) if args.change.remove => {
             passwords.remove(&mut plan, person);
-            passwords.plan_withdrawal(&mut plan, &host, "other changes wait");
+            passwords.plan_withdrawal(&mut plan, &host, Health::Warning, "other changes wait");
         }
         // The previous password may have leaked.
         Some(person) if may_replace && passwords.has(person) && is_invalid() => {
             passwords.add(&mut plan, person, true)?;
-            passwords.plan_withdrawal(&mut plan, &host, "the new one does not work yet");
+            passwords.plan_withdrawal(
+                &mut plan,
+                &host,
+                Health::Error,
+                "the new one does not work yet",
+            );
         }
         Some(person) => {
             let proxy = Proxy::load(&host, &plan, file, "")?;
@@ -200,8 +205,8 @@ impl Passwords {
     }
 
     /// Plans only this file, because a running proxy applies removals from it even while its config is invalid.
-    /// `delayed` describes the changes that it does not apply then.
-    fn plan_withdrawal(&self, plan: &mut Plan, host: &Host, delayed: &str) {
+    /// `delayed` describes the changes that it does not apply then, and `state` is an error if the command makes one.
+    fn plan_withdrawal(&self, plan: &mut Plan, host: &Host, state: Health, delayed: &str) {
         if let Some(text) = &self.text {
             plan.file(
                 self.path.clone(),
@@ -210,13 +215,14 @@ impl Passwords {
                 host.config_owner,
             );
         }
-        plan.while_invalid = Some(Finding::warning(
+        let finding = Finding::warning(
             "config",
             format!(
                 "while the config is invalid, running proxies refuse a removed password, but {delayed}"
             ),
             "correct the errors above; until then, this command cannot check the removal",
-        ));
+        );
+        plan.while_invalid = Some(Finding { state, ..finding });
     }
 
     fn has(&self, person: &NodeName) -> bool {

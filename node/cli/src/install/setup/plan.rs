@@ -22,7 +22,7 @@ use super::checksum;
 use super::host::{Ownership, Unit};
 use super::stand_ins::StandIns;
 use super::verify::Check;
-use crate::operate::checks::Finding;
+use crate::operate::checks::{Finding, Health};
 use crate::terminal::error::{CliError, failed};
 
 /// The size of the largest config file that a node accepts.
@@ -118,7 +118,8 @@ pub(super) struct Plan {
     pub(super) staged: Option<Settings>,
     /// For a removal, these replace the files with errors in each trial.
     pub(super) stand_ins: StandIns,
-    /// What a removal reports if the config stays invalid. Any other change needs a valid one.
+    /// What a removal reports if the config stays invalid. It is a warning if the node applies the removal anyway. Any
+    /// other change needs a valid config.
     pub(super) while_invalid: Option<Finding>,
     pub(super) doctor: Doctor,
     pub(super) checks: Vec<Check>,
@@ -170,6 +171,12 @@ impl Plan {
             format!("{subject} stays in force while the config is invalid"),
             "correct the errors above; the node then applies the removal",
         ));
+    }
+
+    /// Whether a node that rejects its config leaves the change undone.
+    pub(super) fn needs_valid_config(&self) -> bool {
+        let finding = self.while_invalid.as_ref();
+        finding.is_none_or(|finding| finding.state == Health::Error)
     }
 
     /// Loads a config as the plan would leave it, and writes nothing. `further` is a file that is not in the plan yet.

@@ -169,6 +169,10 @@ fn check_others(plan: &mut Plan, proxy: &Proxy, args: &PortArgs) -> Result<(), C
             remedy.to_lines(invocation())
         )));
     }
-    plan.warnings.push(Finding::warning("port", found, remedy));
+    plan.warnings.push(if args.change.remove {
+        Finding::error("port", found, remedy)
+    } else {
+        Finding::warning("port", found, remedy)
+    });
     Ok(())
 }

@@ -278,17 +278,20 @@ pub(super) fn proxy_name(host: &Host, args: &ChangeArgs) -> Option<NodeName> {
 
 /// Fails if another file has the site. A site that does not exist is no error, so that a removal can be repeated.
 fn require_file(proxy: &Proxy, site: &str) -> Result<(), CliError> {
+    // A name with a final dot is the same site, but has another file.
+    let (name, path) = name_and_path(site);
+    let plain = format!("{}{path}", name.trim_end_matches('.'));
     if proxy.file.exists()
         || proxy
             .spec
             .sites
             .iter()
-            .all(|it| it.name != site && it.label != site)
+            .all(|it| it.name != plain && it.label != plain)
     {
         return Ok(());
     }
     Err(usage(format!(
-        "the site {site} is not from `{PROGRAM} setup site`, or needs --path, so nothing was changed: `{PROGRAM} config show` names its file"
+        "the site {site} is not from `{PROGRAM} setup site`, or has another spelling or --path there, so nothing was changed: `{PROGRAM} config show` names its file"
     )))
 }
 

@@ -9,7 +9,7 @@ use mesh_api::sso::{JOB_PREFIX, PERSON_PREFIX};
 use mesh_config::Site;
 use mesh_io::message::shell_word;
 use mesh_proto::actor::GROUP_PREFIX;
-use mesh_proto::grant::Permission;
+use mesh_proto::grant::{Permission, PrincipalPattern};
 use mesh_proto::name::{InvalidName, NodeName, UserGroup};
 use mesh_proto::principal::Principal;
 use mesh_proto::remedy::Remedy;
@@ -149,6 +149,8 @@ pub(super) fn run(args: &UserArgs) -> Result<(), CliError> {
     let mut plan = proxy.begin_change(lock);
     if args.change.remove {
         if is_sso {
+            plan.warnings
+                .extend(remaining_grant(&proxy, &format!("user:{user}")));
             plan.next += &format!(
                 "{user} can log in again, with the rights of their groups. To prevent that, disable the account at the provider, or run `{} certs deny user:{user}`.\n",
                 program::name()
@@ -274,6 +276,25 @@ fn dials(args: &UserArgs, principal: &str) -> Vec<Check> {
     let dial =
         |(agent, target): (&String, _)| Check::dial(agent, target, Some(principal.to_owned()));
     pairs.take(DIALS_MAX).map(dial).collect()
+}
+
+/// Returns the error of a removal if another file names `who` in a grant of `dial`. Patterns do not count.
+fn remaining_grant(proxy: &Proxy, who: &str) -> Option<Finding> {
+    let grants = proxy.spec.grants.iter();
+    let is_named = grants
+        .filter(|grant| grant.may.contains(&Permission::Dial))
+        .flat_map(|grant| &grant.who)
+        .flat_map(PrincipalPattern::members)
+        .any(|member| member.to_string() == who);
+    is_named.then(|| {
+        Finding::error(
+            "grant",
+            format!("another file still has a grant for {who}"),
+            Remedy::from("remove it from the file that ")
+                .command("config show")
+                .then(" names"),
+        )
+    })
 }
 
 /// Warns if the user's own file does not determine all of the user's rights.

@@ -1,12 +1,12 @@
-//! The checks at the end of a run: whether what it has made works. Most problems are only warnings, because a later step
-//! on another host may still correct them.
+//! The checks at the end of a run: whether what it has made works. A change that a running node has not applied is an
+//! error. Most other problems are only warnings, because a later step on another host may still correct them.
 
 use std::time::Duration;
 
 use http::{Method, StatusCode};
 use mesh_api::admin_api::{
-    DenyMatches, DenyQuery, DenyScope, DetailedExplanation, ExplainRequest, Peer, ProblemKind,
-    ReloadState, SiteList, SiteTls, SiteTlsState, SitesQuery, Status, Step, StepState,
+    DenyMatches, DenyQuery, DenyScope, DetailedExplanation, ExplainRequest, Peer, Problem,
+    ProblemKind, ReloadState, SiteList, SiteTls, SiteTlsState, SitesQuery, Status, Step, StepState,
 };
 use mesh_config::CommonConfig;
 use mesh_proto::remedy::Remedy;
@@ -52,6 +52,8 @@ pub(super) enum Check {
     Certificate(String),
     /// The node enforces this entry of its deny list.
     Denies(String),
+    /// The node no longer enforces this entry.
+    Lifts(String),
 }
 
 impl Check {
@@ -98,7 +100,7 @@ impl Running {
 
     pub(super) async fn at(client: AdminClient, name: &str) -> Result<Self, Finding> {
         let status = timeout(ANSWER_MAX, client.get::<Status>("/api/v1/status")).await;
-        let (why, remedy) = match status {
+        let why = match status {
             Ok(Ok(status)) if status.name == name => {
                 return Ok(Self {
                     client,
@@ -107,17 +109,15 @@ impl Running {
                     is_new: false,
                 });
             }
-            Ok(Ok(other)) => (
-                format!("{} has its admin port", other.name),
-                "start it".into(),
-            ),
-            Ok(Err(ClientError::Unreachable { .. })) => {
-                ("it is not running".into(), "start it".into())
+            Ok(Ok(other)) => format!("{} has its admin port", other.name),
+            Ok(Err(ClientError::Unreachable { .. })) => "it is not running".to_owned(),
+            Ok(Err(error)) => return Err(unconfirmed(name, &error)),
+            Err(_) => {
+                let found = format!("cannot check {name}: it does not answer");
+                return Err(Finding::error("check", found, "read its log"));
             }
-            Ok(Err(error)) => (error.to_string(), Remedy::from("use ").command("explain")),
-            Err(_) => ("it does not answer".into(), "read its log".into()),
         };
-        Err(unchecked(name, &why, remedy))
+        Err(unchecked(name, &why, "start it".into()))
     }
 
     /// Marks a node that this run has started, so that the checks give it time to connect.
@@ -145,43 +145,40 @@ impl Running {
 
     /// Returns what the node has yet to do before its files are in force, as the words that follow "has not".
     async fn outstanding_step(&self) -> Result<Option<&'static str>, ClientError> {
-        if self.reloaded.is_some() && self.config_loads().await == self.reloaded {
-            return Ok(Some("applied the change"));
-        }
         // A reload may have read the files just before this run changed them. And if this run has changed nothing, it may
         // repeat one that was interrupted.
-        match self.client.get::<ReloadState>("/api/v1/reload").await {
-            Ok(state) if state.has_unread_changes => Ok(Some("read all changes of its files")),
+        let has_unread_changes = match self.client.get::<ReloadState>("/api/v1/reload").await {
+            Ok(state) => state.has_unread_changes,
             // An embedded node does not watch the files of a config.
-            Ok(_)
-            | Err(ClientError::Refused {
+            Err(ClientError::Refused {
                 status: StatusCode::NOT_FOUND,
                 ..
-            }) => Ok(None),
-            Err(error) => Err(error),
+            }) => false,
+            Err(error) => return Err(error),
+        };
+        let status: Status = self.client.get("/api/v1/status").await?;
+        // A node does not count the load of files that it rejects.
+        let is_rejected = !has_unread_changes && status.problems.iter().any(is_rejection);
+        if self.reloaded.is_some() && status.config_loads == self.reloaded && !is_rejected {
+            return Ok(Some("applied the change"));
         }
+        Ok(has_unread_changes.then_some("read all changes of its files"))
     }
 
-    /// Waits until the files of the node are in force, or else returns a warning.
+    /// Waits until the node has applied or rejected its files, or else returns a finding.
     async fn wait_for_reload(&self) -> Option<Finding> {
         let name = &self.name;
         let (started, mut progress) = (Instant::now(), Progress::new());
         loop {
             let step = match self.outstanding_step().await {
                 Ok(step) => step?,
-                Err(error) => {
-                    return Some(unchecked(
-                        name,
-                        &error.to_string(),
-                        Remedy::from("use ").command("status"),
-                    ));
-                }
+                Err(error) => return Some(unconfirmed(name, &error)),
             };
             if started.elapsed() >= QUIET_WAIT {
                 progress.show(format!("waiting for {name} to apply the change"));
             }
             if started.elapsed() >= RELOAD_MAX {
-                return Some(Finding::warning(
+                return Some(Finding::error(
                     "reload",
                     format!("{name} has not {step} within {RELOAD_MAX:?}"),
                     reload_remedy(),
@@ -192,11 +189,22 @@ impl Running {
     }
 
     /// Waits for the reload, and returns what keeps the change from applying here or at other proxies.
-    async fn state(&self) -> Vec<Finding> {
+    async fn state(&self, needs_valid_config: bool) -> Vec<Finding> {
         let mut findings = Vec::from_iter(self.wait_for_reload().await);
         let status = self.client.get::<Status>("/api/v1/status").await;
-        for problem in status.map(|it| it.problems).unwrap_or_default() {
-            if problem.is(ProblemKind::Config) || problem.is(ProblemKind::RestartPending) {
+        let problems = match status {
+            Ok(status) => status.problems,
+            Err(error) => {
+                if findings.is_empty() {
+                    findings.push(unconfirmed(&self.name, &error));
+                }
+                Vec::new()
+            }
+        };
+        for problem in problems {
+            if is_rejection(&problem) && needs_valid_config {
+                findings.push(Finding::error("config", problem.what, problem.remedy));
+            } else if is_rejection(&problem) || problem.is(ProblemKind::RestartPending) {
                 findings.push(Finding::warning("config", problem.what, problem.remedy));
             }
         }
@@ -247,35 +255,47 @@ impl Running {
         explained(request, &subject, explanation)
     }
 
-    /// Waits until the node has read the entry from its deny list.
-    async fn denial(&self, entry: &str) -> Finding {
-        let name = &self.name;
+    async fn is_listed(&self, entry: &str) -> Result<bool, ClientError> {
         let query = DenyQuery {
             entry: entry.to_owned(),
             peers: false,
         };
         let path = admin::with_query("/api/v1/deny/matches", &query);
+        Ok(self.client.get::<DenyMatches>(&path).await?.is_listed)
+    }
+
+    /// Fails for an entry that the node also has from the cluster. Call this after the reload.
+    async fn lifted_denial(&self, entry: &str) -> Option<Finding> {
+        match self.is_listed(entry).await {
+            Ok(false) => None,
+            Ok(true) => Some(Finding::error(
+                "deny",
+                format!("{} still refuses {entry}", self.name),
+                Remedy::from("if the cluster has the entry too, lift it with ")
+                    .command("certs deny --remove"),
+            )),
+            Err(error) => Some(unconfirmed(entry, &error)),
+        }
+    }
+
+    /// Waits until the node has read the entry from its deny list.
+    async fn denial(&self, entry: &str) -> Finding {
+        let name = &self.name;
         let until = Instant::now() + RELOAD_MAX;
         loop {
-            match self.client.get::<DenyMatches>(&path).await {
-                Ok(found) if found.is_listed => {
+            match self.is_listed(entry).await {
+                Ok(true) => {
                     return Finding::ok("deny", format!("{name} refuses {entry}"));
                 }
-                Ok(_) if Instant::now() < until => sleep(POLL_INTERVAL).await,
-                Ok(_) => {
+                Ok(false) if Instant::now() < until => sleep(POLL_INTERVAL).await,
+                Ok(false) => {
                     return Finding::error(
                         "deny",
                         format!("{name} still accepts {entry}"),
                         reload_remedy(),
                     );
                 }
-                Err(error) => {
-                    return unchecked(
-                        entry,
-                        &error.to_string(),
-                        Remedy::from("use ").command("status"),
-                    );
-                }
+                Err(error) => return unconfirmed(entry, &error),
             }
         }
     }
@@ -411,10 +431,15 @@ fn explained(request: &ExplainRequest, subject: &str, answer: DetailedExplanatio
     findings
 }
 
-/// Runs the checks. Those that need the node are left out without `node`.
-pub(super) async fn findings(list: &[Check], node: Option<&Running>) -> Vec<Finding> {
+/// Runs the checks. Those that need the node are left out without `node`. `needs_valid_config` is `false` for a change
+/// that a node applies even if it rejects its config.
+pub(super) async fn findings(
+    list: &[Check],
+    node: Option<&Running>,
+    needs_valid_config: bool,
+) -> Vec<Finding> {
     let mut findings = match node {
-        Some(node) => node.state().await,
+        Some(node) => node.state(needs_valid_config).await,
         None => Vec::new(),
     };
     // An order cannot succeed for a name that does not resolve.
@@ -447,8 +472,13 @@ pub(super) async fn findings(list: &[Check], node: Option<&Running>) -> Vec<Find
                 findings.extend(node.certificate(site).await);
             }
             (Check::Denies(entry), Some(node)) => findings.push(node.denial(entry).await),
+            (Check::Lifts(entry), Some(node)) => findings.extend(node.lifted_denial(entry).await),
             (
-                Check::Dial(_) | Check::TargetTls(_) | Check::Certificate(_) | Check::Denies(_),
+                Check::Dial(_)
+                | Check::TargetTls(_)
+                | Check::Certificate(_)
+                | Check::Denies(_)
+                | Check::Lifts(_),
                 _,
             ) => {}
         }
@@ -463,6 +493,21 @@ pub(super) fn reload_remedy() -> Remedy {
         .then(" shows why; with ")
         .entry("reload_on", "signal")
         .then(", reload the node")
+}
+
+/// Whether the problem shows that the node does not run with the config in its files.
+fn is_rejection(problem: &Problem) -> bool {
+    problem.is(ProblemKind::Config) || problem.is(ProblemKind::DenyList)
+}
+
+/// A node that has stopped reads the change at its next start. One that runs may still use its previous config.
+fn unconfirmed(subject: &str, error: &ClientError) -> Finding {
+    let remedy = Remedy::from("use ").command("status");
+    let mut finding = unchecked(subject, &error.to_string(), remedy);
+    if !matches!(error, ClientError::Unreachable { .. }) {
+        finding.state = Health::Error;
+    }
+    finding
 }
 
 fn unchecked(subject: &str, why: &str, remedy: Remedy) -> Finding {

@@ -89,9 +89,13 @@ impl fmt::Display for Entry {
 }
 
 impl Entry {
+    /// Returns the name of the service that it may refer to. Clients write that as `service:NAME`.
     pub(super) fn name(&self) -> &str {
         match self {
-            Self::Rule(text) => text,
+            Self::Rule(text) => {
+                let (_, target) = IpProtocol::split(text);
+                target.strip_prefix("service:").unwrap_or(text)
+            }
             Self::Service(service) => &service.name,
         }
     }

@@ -6,7 +6,7 @@ use mesh_proto::name::UserGroup;
 use mesh_proto::principal::Principal;
 use mesh_proto::remedy::Remedy;
 
-use super::{UserArgs, dials};
+use super::{UserArgs, dials, remaining_grant};
 use crate::install::setup::execute::execute;
 use crate::install::setup::host::Host;
 use crate::install::setup::node::{Proxy, grant, stage};
@@ -27,7 +27,9 @@ pub(super) fn run(args: &UserArgs, group: &UserGroup, host: &Host) -> Result<(),
     // The checks need a user, so this one represents any member.
     let member = Principal::User(format!("{PERSON_PREFIX}member").parse().map_err(failed)?);
     let attributes = UserAttributes::new(vec![group.clone()], true);
-    if !proxy
+    if let Some(error) = remaining_grant(&proxy, &who).filter(|_| change.remove) {
+        plan.warnings.push(error);
+    } else if !proxy
         .spec
         .policy()
         .of(&member, &attributes)
