@@ -93,20 +93,9 @@ fn forget_reaches_every_proxy_of_an_identity() -> Result {
     fleet.start_agent(1, &[0, 1], 0)?;
     fleet.start_agent(2, &[0, 1], 0)?;
     let until_all_list = |fleet: &Fleet, text: &str| -> Result {
-        let started = std::time::Instant::now();
         for proxy in &fleet.proxies {
             // An address without a scheme.
-            while account
-                .mesh(&format!("agents --admin {}", proxy.admin), 0, text)
-                .is_err()
-            {
-                ensure!(
-                    started.elapsed() < mesh_harness::probe::PATIENCE,
-                    "{} lacks `{text}`",
-                    proxy.name
-                );
-                std::thread::sleep(std::time::Duration::from_millis(50));
-            }
+            until_prints(&account, &format!("agents --admin {}", proxy.admin), text)?;
         }
         Ok(())
     };
@@ -123,5 +112,37 @@ fn forget_reaches_every_proxy_of_an_identity() -> Result {
     ensure!(!output.contains("warning"), "{output}");
     until_all_list(&fleet, "no matching agent")?;
     account.mesh(forget, 1, "has no agent a1")?;
+    Ok(())
+}
+
+#[test]
+fn forget_fails_if_another_proxy_keeps_the_agent() -> Result {
+    let (mut fleet, account) = (Fleet::new(2, 1)?, Account::new()?);
+    fleet.start_proxy(0, 1, "[[grant]]\nwho = ['user:alice']\nmay = ['admin']")?;
+    fleet.start_proxy(1, 1, "")?;
+    fleet.start_agent(1, &[0, 1], 0)?;
+    let [agents, peers] =
+        ["agents", "peers"].map(|verb| format!("{verb} --admin {}", fleet.proxies[0].admin));
+    until_prints(&account, &peers, &fleet.proxies[1].name)?;
+    until_prints(&account, &agents, "1 connected")?;
+    fleet.agents.clear();
+    until_prints(&account, &agents, "1 gone")?;
+
+    account.write("alice.join", bundle(&fleet, "user", "alice")?)?;
+    let forget = "agents forget a1 --identity alice.join";
+    let output = account.mesh(forget, 1, "may still list them")?;
+    ensure!(output.contains("forgot a1"), "{output}");
+    Ok(())
+}
+
+fn until_prints(account: &Account, line: &str, text: &str) -> Result {
+    let started = std::time::Instant::now();
+    while account.mesh(line, 0, text).is_err() {
+        ensure!(
+            started.elapsed() < mesh_harness::probe::PATIENCE,
+            "`{line}` lacks `{text}`"
+        );
+        std::thread::sleep(std::time::Duration::from_millis(50));
+    }
     Ok(())
 }

@@ -71,7 +71,7 @@ pub(crate) fn run(args: &AgentsArgs) -> Result<(), CliError> {
     match &args.command {
         None => list(&args.list),
         Some(AgentsCommand::Kick(args)) => kick(args),
-        Some(AgentsCommand::Forget(args)) => forget::run(args, "/api/v1/agents"),
+        Some(AgentsCommand::Forget(args)) => forget::run(args, forget::AGENTS),
     }
 }
 

@@ -10,8 +10,11 @@ use mesh_proto::name::NodeName;
 use mesh_user::UserConfig;
 
 use crate::client::admin::{self, AdminArgs, AdminClient, ClientError};
-use crate::terminal::error::CliError;
-use crate::terminal::print::{print, remark};
+use crate::terminal::error::{CliError, failed};
+use crate::terminal::print::print;
+
+pub(super) const AGENTS: &str = "/api/v1/agents";
+pub(super) const PEERS: &str = "/api/v1/absent-peers";
 
 /// The most proxies that are contacted at one time.
 const CONCURRENT_PROXIES_MAX: usize = 32;
@@ -25,7 +28,15 @@ pub(super) struct ForgetArgs {
     admin: AdminArgs,
 }
 
-/// `list` is the path of the list in the admin API.
+/// The result at the other proxies.
+#[derive(Default)]
+struct PeerResults {
+    /// The nodes that at least one of them has forgotten.
+    forgotten: BTreeSet<NodeName>,
+    errors: Vec<String>,
+}
+
+/// `list` is [`AGENTS`] or [`PEERS`].
 pub(super) fn run(args: &ForgetArgs, list: &str) -> Result<(), CliError> {
     admin::with_node_or_login_client(&args.admin, async |client| {
         let at_peers = match client.user_config().filter(|_| !args.admin.names_node()) {
@@ -33,14 +44,20 @@ pub(super) fn run(args: &ForgetArgs, list: &str) -> Result<(), CliError> {
             Some(user) => forget_at_peers(client, user, list, &args.names).await?,
             None => {
                 client.require_single_node()?;
-                BTreeSet::new()
+                PeerResults::default()
             }
         };
         let request = async |name: &NodeName| match forget(client, list, name).await {
-            Err(error) if !(is_unknown(&error) && at_peers.contains(name)) => Err(error),
+            Err(error) if !(is_unknown(&error) && at_peers.forgotten.contains(name)) => Err(error),
             Ok(()) | Err(_) => Ok(format!("forgot {name}\n")),
         };
-        admin::for_each(&args.names, request, |text: String| print(&text)).await
+        let result = admin::for_each(&args.names, request, |text: String| print(&text)).await;
+        if at_peers.errors.is_empty() {
+            return result;
+        }
+        let mut errors = at_peers.errors.clone();
+        errors.extend(result.err().map(|error| error.to_string()));
+        admin::join_errors(&errors).map_err(failed)
     })
 }
 
@@ -53,16 +70,21 @@ fn is_unknown(error: &ClientError) -> bool {
     matches!(error, ClientError::Refused { status, .. } if *status == StatusCode::NOT_FOUND)
 }
 
-/// Returns the nodes that another proxy than that of `client` has forgotten. A failure there is only a warning,
-/// because its list gives no access.
+/// Sends the removals to all other proxies than that of `client`.
 async fn forget_at_peers(
     client: &AdminClient,
     user: &UserConfig,
     list: &str,
     names: &[NodeName],
-) -> Result<BTreeSet<NodeName>, ClientError> {
+) -> Result<PeerResults, ClientError> {
     // Unlike the list of peers, this one needs the same right as the removal.
-    let scope: DenyScope = client.get("/api/v1/deny").await?;
+    let mut scope: DenyScope = client.get("/api/v1/deny").await?;
+    if list == PEERS {
+        // A proxy that is to be forgotten cannot answer.
+        for name in names {
+            scope.proxies.remove(name.as_str());
+        }
+    }
     let at_peer = |(proxy, addresses): (String, Vec<String>)| async move {
         let mut forgotten = Vec::new();
         let result = match AdminClient::of_peer(user, addresses) {
@@ -73,16 +95,24 @@ async fn forget_at_peers(
             }
             None => Err("it advertises no address".to_owned()),
         };
-        if let Err(why) = result {
-            remark(&format!(
-                "warning: {proxy} may still list them ({why}): repeat the command on its host, or with its address in --proxy\n"
-            ));
-        }
-        forgotten
+        let error = result.err().map(|why| {
+            format!(
+                "{proxy} may still list them ({why}): repeat the command on its host, or with its address in --proxy"
+            )
+        });
+        (forgotten, error)
     };
     let results = stream::iter(scope.proxies).map(at_peer);
-    let forgotten = results.buffer_unordered(CONCURRENT_PROXIES_MAX).concat();
-    Ok(forgotten.await.into_iter().collect())
+    let results: Vec<_> = results
+        .buffer_unordered(CONCURRENT_PROXIES_MAX)
+        .collect()
+        .await;
+    let mut all = PeerResults::default();
+    for (forgotten, error) in results {
+        all.forgotten.extend(forgotten);
+        all.errors.extend(error);
+    }
+    Ok(all)
 }
 
 async fn forget_at(

@@ -144,7 +144,7 @@ fn problem_count(count: usize) -> Option<String> {
 /// If the node does not answer, or is an agent.
 pub(crate) fn peers(args: &PeersArgs) -> Result<(), CliError> {
     if let Some(PeersCommand::Forget(args)) = &args.command {
-        return forget::run(args, "/api/v1/absent-peers");
+        return forget::run(args, forget::PEERS);
     }
     let text = |peers: &Vec<Peer>| peers_text(peers);
     show(&args.admin, &args.output, "/api/v1/peers", text)
