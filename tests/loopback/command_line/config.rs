@@ -355,6 +355,8 @@ fn the_production_config_is_safe_and_can_be_checked_without_its_files() -> Resul
     }
     let proxy = std::fs::read_to_string(dir.path().join("proxy.toml"))?;
     let (explained, _) = run("config init proxy", 0)?;
+    // The unit cannot write beside the config.
+    ensure!(!explained.contains("\nstate_dir"), "{explained}");
     for text in [proxy, explained] {
         ensure!(text.contains("\ndial_needs_grant = true"), "{text}");
         ensure!(text.contains("\nwho = [\"group:admins\"]"), "{text}");

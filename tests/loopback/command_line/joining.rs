@@ -319,6 +319,11 @@ fn config_init_writes_valid_configs() -> Result {
         shown.contains(&format!("proxies = [\"{}\"]", fleet.proxies[0].quic)),
         "{shown}"
     );
+    let enrol = "certs bundle enrol web --dir . --proxy p1 --output web.join";
+    exits(fleet.dir(), &Vec::from_iter(enrol.split(' ')), 0)?;
+    let init = "config init agent --join web.join --output web/agent.toml";
+    let (_, error) = exits(fleet.dir(), &Vec::from_iter(init.split(' ')), 2)?;
+    ensure!(error.contains("is an enrolment file"), "{error}");
     for args in [
         &["config", "init", "agent", "--join", "far.join"][..],
         &["config", "init", "proxy", "--allow", "127.0.0.1:22"],

@@ -158,6 +158,14 @@ fn join(role: Role, path: &Path) -> Result<(NodeName, JoinFile), CliError> {
         ..Sources::default()
     };
     let loaded = resolve(&sources).map_err(|errors| CliError::Usage(errors.to_string()))?;
+    // An agent enrols only with the whole file, and the signer chooses its name.
+    if loaded.settings.credentials().enrolment().is_some() {
+        let (file, program) = (shell_word(path), program::name());
+        return Err(CliError::Usage(format!(
+            "{file} is an enrolment file, which an agent needs as a whole: name it in the key join of a config, or run \
+             `{program} setup agent {file} --allow RULE`"
+        )));
+    }
     let file = JoinFile::read(path)
         .map_err(|why| CliError::Failed(format!("{}: {why}", path.display())))?;
     Ok((loaded.settings.0.common().name.clone(), file))
