@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use mesh_config::AgentSpec;
 use mesh_link::connect::ConnectErrorKind;
-use mesh_link::program::{DialError, Dialer, Error};
+use mesh_link::program::{DialError, Dialer, Error, LingeringStreams};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
@@ -25,6 +25,7 @@ pub struct Agent {
     context: Arc<AgentContext>,
     /// `None` once the shutdown has begun.
     running: Arc<Mutex<Option<RunningAgent>>>,
+    lingering: Arc<LingeringStreams>,
 }
 
 /// Whether an agent can be reached, and why not.
@@ -55,6 +56,7 @@ impl Agent {
         Ok(Self {
             context: running.context.clone(),
             running: Arc::new(Mutex::new(Some(running))),
+            lingering: Arc::default(),
         })
     }
 
@@ -86,7 +88,7 @@ impl Agent {
     /// # Errors
     /// If `agent` is not a valid name.
     pub fn dialer(&self, agent: &str) -> Result<Dialer, DialError> {
-        Dialer::new(self.context.pool.clone(), agent)
+        Dialer::new(self.context.pool.clone(), &self.lingering, agent)
     }
 
     /// Offers the target `service:NAME`, which this process serves without a port. Grants, deny lists and authorizers
@@ -148,10 +150,12 @@ impl Agent {
     #[doc(hidden)]
     pub async fn shutdown(&self) -> u64 {
         let running = self.running.lock().take();
-        match running {
-            Some(running) => running.shutdown().await,
-            None => 0,
-        }
+        let Some(running) = running else {
+            return 0;
+        };
+        let streams_cut = running.shutdown().await;
+        self.lingering.join().await;
+        streams_cut
     }
 }
 

@@ -78,7 +78,7 @@ impl Proxy {
     /// # Errors
     /// If `agent` is not a valid name.
     pub fn dialer(&self, agent: &str) -> Result<Dialer, DialError> {
-        Dialer::new(self.0.router.clone(), agent)
+        Dialer::new(self.0.router.clone(), &self.0.router.lingering, agent)
     }
 
     /// Waits until `agent` is connected to this proxy or to one of its peers. For an agent of another cluster, it waits
@@ -228,7 +228,9 @@ impl Proxy {
 
     /// Drains the proxy, and returns the number of streams that were cut at the deadline. Only the first call waits.
     pub async fn shutdown(&self) -> u64 {
-        self.0.shutdown().await
+        let streams_cut = self.0.shutdown().await;
+        self.0.router.lingering.join().await;
+        streams_cut
     }
 }
 

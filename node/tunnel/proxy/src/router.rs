@@ -56,6 +56,7 @@ use std::time::Duration;
 use mesh_config::AliasRule;
 use mesh_io::clock::whole_ms;
 use mesh_link::dial::EarlyBytes;
+use mesh_link::program::LingeringStreams;
 use mesh_proto::name::{AgentRef, Cluster};
 use mesh_proto::refusal::Reason;
 use mesh_proto::silence::LOOK_INTERVAL;
@@ -136,6 +137,8 @@ pub(super) struct Router {
     pub(super) refusals: Arc<Refusals>,
     /// Counts the dials that wait for a free QUIC stream.
     pub(super) stream_waits: Arc<StreamWaits>,
+    /// The streams that an embedding program has shut down and dropped.
+    pub(super) lingering: Arc<LingeringStreams>,
 }
 
 impl Router {
@@ -234,6 +237,7 @@ impl Router {
             traces,
             refusals,
             stream_waits,
+            lingering: Arc::default(),
         }
     }
 

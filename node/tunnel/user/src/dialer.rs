@@ -67,7 +67,7 @@ impl UserDialer {
     /// # Errors
     /// If `agent` is not a valid name.
     pub fn to(&self, agent: &str) -> Result<program::Dialer, program::DialError> {
-        program::Dialer::new(self.0.clone(), agent)
+        program::Dialer::new(self.0.clone(), &self.0.lingering, agent)
     }
 
     /// Connects a stream to a target of an agent. Waits at most [`UserConfig::wait_max`](super::UserConfig::wait_max) for a proxy.

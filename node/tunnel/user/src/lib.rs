@@ -77,6 +77,7 @@ use mesh_link::connect::{CLOSE_GRACE, Transports};
 pub use mesh_link::connect::{ConnectError, ConnectErrorKind};
 use mesh_link::flow::NodePorts;
 use mesh_link::observe::metrics::{MetricsError, NodeMetrics};
+use mesh_link::program::LingeringStreams;
 use mesh_link::quic::endpoint::{self, EndpointError, EndpointParts};
 use mesh_link::quic::stall::StallBudget;
 use mesh_proto::resume::ORIGIN_TIMEOUT;
@@ -236,6 +237,7 @@ struct ClientContext {
     head_start: head_start::HeadStart,
     detours: detour::Detours,
     spares: spares::Spares,
+    lingering: Arc<LingeringStreams>,
     has_reached_limit: AtomicBool,
     prefers_near: AtomicBool,
     state: watch::Sender<ClientState>,
@@ -355,6 +357,7 @@ impl UserClient {
             head_start: head_start::HeadStart::default(),
             detours: detour::Detours::default(),
             spares: spares::Spares::default(),
+            lingering: Arc::default(),
             has_reached_limit: AtomicBool::new(false),
             prefers_near: AtomicBool::new(!config.takes_leaving),
             state: watch::Sender::new(ClientState::Connecting),
@@ -445,8 +448,10 @@ impl UserClient {
         UserDialer(self.context.clone())
     }
 
-    /// Closes all connections and notifies the proxies. Remaining streams are cut.
+    /// Waits up to a minute for the delivery of streams that were shut down and dropped. Then closes all connections
+    /// and notifies the proxies. Remaining streams are cut.
     pub async fn shutdown(mut self) {
+        self.context.lingering.join().await;
         self.context.cut.cancel();
         self.tasks.shutdown(CLOSE_GRACE * 2).await;
     }

@@ -1,7 +1,7 @@
 //! Opens streams to the targets of one agent.
 
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use mesh_io::net::BoxFuture;
@@ -10,7 +10,7 @@ use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
 use mesh_proto::target::Target;
 
-use super::{DialError, Stream};
+use super::{DialError, LingeringStreams, Stream};
 use crate::dial::DIALER_DEADLINE_MAX;
 
 /// Opens streams to the targets of one agent. Get it from `Proxy::dialer`, `Agent::dialer` or `UserDialer::to`.
@@ -20,6 +20,7 @@ use crate::dial::DIALER_DEADLINE_MAX;
 #[derive(Clone)]
 pub struct Dialer {
     source: Arc<dyn DialSource>,
+    lingering: Weak<LingeringStreams>,
     agent: AgentRef,
     principal: Option<Principal>,
     deadline: Option<Duration>,
@@ -38,9 +39,14 @@ impl fmt::Debug for Dialer {
 
 impl Dialer {
     #[doc(hidden)]
-    pub fn new(source: Arc<dyn DialSource>, agent: &str) -> Result<Self, DialError> {
+    pub fn new(
+        source: Arc<dyn DialSource>,
+        lingering: &Arc<LingeringStreams>,
+        agent: &str,
+    ) -> Result<Self, DialError> {
         Ok(Self {
             source,
+            lingering: Arc::downgrade(lingering),
             agent: agent.parse()?,
             principal: None,
             deadline: None,
@@ -83,7 +89,9 @@ impl Dialer {
             principal: self.principal.clone(),
             deadline: self.deadline,
         };
-        self.source.clone().dial(dial).await
+        let mut stream = self.source.clone().dial(dial).await?;
+        stream.linger_in(self.lingering.clone());
+        Ok(stream)
     }
 }
 

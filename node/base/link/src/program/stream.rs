@@ -7,31 +7,57 @@ use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker};
 
 use hyper_util::client::legacy::connect::{Connected, Connection};
+use mesh_io::net::BoxFuture;
+use mesh_proto::close::ResetCode;
+use mesh_quic::TunnelStream;
 use parking_lot::Mutex;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf};
+use tokio::runtime::Handle;
+use tokio::time::timeout;
+
+use super::lingering::{LINGER_MAX, LingeringStreams};
 
 /// A connection through the mesh, dialled or accepted. Both directions end separately, as those of TCP do.
 ///
 /// **Call `shutdown()` when you have finished sending.** A stream that is dropped without that call is reset, and data
 /// that the other side has not read is lost, even after `flush()`. A partial message thus never looks complete.
 ///
-/// It counts as open, and delays a shutdown of its node, until it is dropped. If its right is taken away, reads and
-/// writes fail.
+/// After `shutdown()` you may drop it, and its node delivers the rest. **Shut the node down before the process exits**,
+/// because that waits for the delivery.
+///
+/// It counts as open, and delays a shutdown of its node, until it is dropped and that delivery has ended. If its right
+/// is taken away, reads and writes fail.
 pub struct Stream {
     state: Arc<Mutex<StreamState>>,
     is_single_use: bool,
+    /// The owner and the runtime of the task that keeps a dialled stream after its drop.
+    lingering: Option<(Weak<LingeringStreams>, Handle)>,
 }
 
-trait Transport: AsyncRead + AsyncWrite + Send + Unpin {}
+/// The connection inside a [`Stream`]. It must reset itself if it is dropped before its end.
+pub trait StreamTransport: AsyncRead + AsyncWrite + Send + Unpin {
+    /// Returns `None` for a socket or a pipe, which delivers the rest by itself after a shutdown and a drop.
+    fn tunnel(&mut self) -> Option<&mut TunnelStream>;
+}
 
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> Transport for T {}
+impl StreamTransport for TunnelStream {
+    fn tunnel(&mut self) -> Option<&mut TunnelStream> {
+        Some(self)
+    }
+}
 
 /// No task of the node drives this stream, so a [`StreamCutter`] needs access to it, and must wake the program's tasks.
 struct StreamState {
     /// The error is the reason for which the stream was cut.
-    transport: Result<Box<dyn Transport>, String>,
+    transport: Result<Box<dyn StreamTransport>, String>,
     /// The last tasks that have waited, by [`Direction`].
     wakers: [Waker; 2],
+}
+
+impl StreamState {
+    fn tunnel(&mut self) -> Option<&mut TunnelStream> {
+        self.transport.as_mut().ok()?.tunnel()
+    }
 }
 
 #[derive(Clone, Copy)]
@@ -41,13 +67,9 @@ enum Direction {
 }
 
 impl Stream {
-    /// `transport` must reset itself if it is dropped before its end. With `is_single_use`, an HTTP client does not keep
-    /// the stream in its pool.
+    /// With `is_single_use`, an HTTP client does not keep the stream in its pool.
     #[doc(hidden)]
-    pub fn new(
-        transport: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
-        is_single_use: bool,
-    ) -> Self {
+    pub fn new(transport: impl StreamTransport + 'static, is_single_use: bool) -> Self {
         let state = StreamState {
             transport: Ok(Box::new(transport)),
             wakers: [Waker::noop().clone(), Waker::noop().clone()],
@@ -55,6 +77,7 @@ impl Stream {
         Self {
             state: Arc::new(Mutex::new(state)),
             is_single_use,
+            lingering: None,
         }
     }
 
@@ -64,11 +87,40 @@ impl Stream {
         StreamCutter(Arc::downgrade(&self.state))
     }
 
+    /// Lets the stream linger on the caller's runtime if it is dropped after `shutdown()`.
+    pub(super) fn linger_in(&mut self, owner: Weak<LingeringStreams>) {
+        self.lingering = Some((owner, Handle::current()));
+    }
+
+    /// For a tunnel that was shut down, returns a future that completes when the next node has received all bytes.
+    fn acknowledged(&self) -> Option<BoxFuture<'static, ()>> {
+        let mut state = self.state.lock();
+        let send = &state.tunnel()?.send;
+        if !send.is_finished() {
+            return None;
+        }
+        Some(Box::pin(send.stopped()))
+    }
+
+    /// Keeps the stream until the other side ends its direction. As with TCP, a byte that the program will never read
+    /// breaks it off, so that an abandoned download stops.
+    async fn linger(mut self, acknowledged: BoxFuture<'static, ()>) {
+        let ended = async {
+            acknowledged.await;
+            self.read(&mut [0]).await
+        };
+        let _ = timeout(LINGER_MAX, ended).await;
+        // Only after this code do the other nodes still deliver the bytes that they have received.
+        if let Some(tunnel) = self.state.lock().tunnel() {
+            tunnel.recv.stop(ResetCode::SocketFailed);
+        }
+    }
+
     fn poll<T>(
         &self,
         direction: Direction,
         cx: &mut Context<'_>,
-        poll: impl FnOnce(Pin<&mut dyn Transport>, &mut Context<'_>) -> Poll<io::Result<T>>,
+        poll: impl FnOnce(Pin<&mut dyn StreamTransport>, &mut Context<'_>) -> Poll<io::Result<T>>,
     ) -> Poll<io::Result<T>> {
         let mut state = self.state.lock();
         let polled = match &mut state.transport {
@@ -82,6 +134,23 @@ impl Stream {
             state.wakers[direction as usize].clone_from(cx.waker());
         }
         polled
+    }
+}
+
+impl Drop for Stream {
+    fn drop(&mut self) {
+        if let Some((owner, runtime)) = self.lingering.take()
+            && let Some(acknowledged) = self.acknowledged()
+            && let Some(owner) = owner.upgrade()
+        {
+            // The state is shared, so a `StreamCutter` still reaches the stream.
+            let kept = Self {
+                state: self.state.clone(),
+                is_single_use: self.is_single_use,
+                lingering: None,
+            };
+            owner.spawn(kept.linger(acknowledged), &runtime);
+        }
     }
 }
 
@@ -169,10 +238,22 @@ impl StreamCutter {
 
 #[cfg(test)]
 mod tests {
-    use mesh_io::net::assert_writes_vectored;
-    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use mesh_io::net::{Socket, assert_writes_vectored};
+    use tokio::io::{AsyncWriteExt as _, DuplexStream};
 
     use super::*;
+
+    impl StreamTransport for Box<dyn Socket> {
+        fn tunnel(&mut self) -> Option<&mut TunnelStream> {
+            None
+        }
+    }
+
+    impl StreamTransport for DuplexStream {
+        fn tunnel(&mut self) -> Option<&mut TunnelStream> {
+            None
+        }
+    }
 
     #[tokio::test]
     async fn writes_are_vectored() {

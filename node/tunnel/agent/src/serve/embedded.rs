@@ -14,7 +14,8 @@ use axum::extract::connect_info::Connected;
 use axum::serve::IncomingStream;
 use mesh_io::changes::Changes;
 use mesh_io::net::{Socket, delegate, pipe};
-use mesh_link::program::{Error, Stream};
+use mesh_link::program::{Error, Stream, StreamTransport};
+use mesh_link::quic::TunnelStream;
 use mesh_proto::name::ServiceName;
 use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
@@ -91,6 +92,12 @@ impl Connected<IncomingStream<'_, Listener>> for Caller {
 /// The application's end of a pipe. It is reset if dropped before `shutdown`, so that a partial reply never looks complete.
 struct PipeEnd {
     socket: Box<dyn Socket>,
+}
+
+impl StreamTransport for PipeEnd {
+    fn tunnel(&mut self) -> Option<&mut TunnelStream> {
+        None
+    }
 }
 
 impl AsyncRead for PipeEnd {

@@ -7,7 +7,8 @@
 use std::sync::Arc;
 
 use mesh_io::net::BoxFuture;
-use mesh_link::program::{DialError, DialSource, ProgramDial, Stream};
+use mesh_link::program::{DialError, DialSource, ProgramDial, Stream, StreamTransport};
+use mesh_link::quic::TunnelStream;
 use mesh_link::renewal;
 use mesh_proto::principal::Principal;
 use mesh_proto::refusal::Reason;
@@ -18,6 +19,15 @@ use super::{DialRequest, Router, SearchScope};
 impl DialSource for Router {
     fn dial(self: Arc<Self>, dial: ProgramDial) -> BoxFuture<'static, Result<Stream, DialError>> {
         Box::pin(async move { self.dial_for_program(dial).await })
+    }
+}
+
+impl StreamTransport for super::stream::Stream {
+    fn tunnel(&mut self) -> Option<&mut TunnelStream> {
+        match self {
+            Self::Tunnel(tunnel) => Some(tunnel),
+            Self::Direct(_) => None,
+        }
     }
 }
 
