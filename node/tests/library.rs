@@ -1,6 +1,7 @@
 //! The connector and the listener with hyper, tonic and axum. Each dial passes two proxies.
 
 mod control;
+mod delivery;
 mod life_cycle;
 mod mounted;
 mod support;
@@ -144,6 +145,7 @@ async fn the_uri_names_the_target() -> Result<()> {
         ("http://[::1]:81/", true, "reach [::1]:81 "),
         ("https://[::1]/", false, "reach [::1]:443 "),
         ("https://127.0.0.1/", true, "does not begin with http://"),
+        ("http://service:8080/", true, "`service` is reserved"),
         ("http://127.0.0.1:99999/", true, "is not valid"),
     ] {
         let connector = connector.clone().enforce_http(enforces_http);

@@ -5,7 +5,7 @@ use std::task::{Context, Poll};
 use http::Uri;
 use hyper_util::rt::TokioIo;
 use mesh_io::net::BoxFuture;
-use mesh_proto::{InvalidTarget, Reason, Target};
+use mesh_proto::{Reason, Target};
 
 use crate::{DialError, Dialer, Stream};
 
@@ -48,10 +48,17 @@ impl Connector {
     }
 }
 
-fn target_of(uri: &Uri) -> Result<Target, InvalidTarget> {
+fn target_of(uri: &Uri) -> Result<Target, DialError> {
     let authority = uri.authority().map_or("", |it| it.as_str());
     let address = authority.rsplit('@').next().unwrap_or_default();
     let host = uri.host().unwrap_or_default();
+    // The text `service:8080` would name a service, not a host and its port.
+    if host == "service" {
+        return Err(DialError::new(
+            Reason::BadTarget,
+            "the host name `service` is reserved; use the host's full name, or set a `target` to reach a service",
+        ));
+    }
     let port = match uri.port_u16() {
         Some(port) => port,
         // `Uri` accepts a port that is no number. That must not select the default one, and no target has port 0.
@@ -59,7 +66,7 @@ fn target_of(uri: &Uri) -> Result<Target, InvalidTarget> {
         None if matches!(uri.scheme_str(), Some("https" | "wss")) => 443,
         None => 80,
     };
-    format!("{host}:{port}").parse()
+    Ok(format!("{host}:{port}").parse()?)
 }
 
 impl From<Dialer> for Connector {
