@@ -15,10 +15,14 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let credentials = Arc::new(Credentials::from_pem(pem[0], pem[1], pem[2])?);
     let parts = app::Parts::current();
     let listener = parts.listen("web")?;
-    let _node = app::start(AgentConfig::new(credentials, join.proxies).into(), parts).await?;
+    let node = app::start(AgentConfig::new(credentials, join.proxies).into(), parts).await?;
 
     let greet = async |caller: ConnectInfo<Caller>| format!("hello, {}\n", caller.principal);
     let routes = Router::new().fallback(greet);
     let service = routes.into_make_service_with_connect_info::<Caller>();
-    Ok(axum::serve(listener, service).await?)
+    let stop = async { tokio::signal::ctrl_c().await.unwrap_or_default() };
+    let server = axum::serve(listener, service);
+    server.with_graceful_shutdown(stop).await?;
+    node.shutdown().await;
+    Ok(())
 }

@@ -13,12 +13,13 @@
 
 #![allow(clippy::print_stdout, reason = "the program has no log")]
 
-use std::{error::Error, io, net::SocketAddr, path::PathBuf, sync::Arc, time::UNIX_EPOCH};
+use std::time::{Duration, UNIX_EPOCH};
+use std::{error::Error, io, net::SocketAddr, path::PathBuf, sync::Arc};
 
 use axum::extract::{Path, Request, State};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post, put};
-use axum::{Router, body::Body, http::StatusCode, middleware, middleware::Next};
+use axum::{Router, body::Body, http::StatusCode, http::Uri, middleware, middleware::Next};
 use hyper_util::{client::legacy::Client, rt::TokioExecutor};
 use mesh_tunnel::certs::{self, Authority, Credentials, Kind, Validity};
 use mesh_tunnel::config::{JoinFile, ProxyConfig, Settings};
@@ -88,6 +89,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         .into_make_service_with_connect_info::<SocketAddr>();
     println!("web {} own {}", web.local_addr()?, own.local_addr()?);
     tokio::try_join!(axum::serve(web, service.clone()), axum::serve(own, service))?;
+    node.shutdown().await;
     Ok(())
 }
 
@@ -97,7 +99,7 @@ async fn admit(directory: PathBuf, agent: AgentInfo) -> Result<(), HookError> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => u64::MAX,
         found => found?.modified()?.duration_since(UNIX_EPOCH)?.as_secs(),
     };
-    match u64::try_from(agent.issued_at)? >= created {
+    match u64::try_from(agent.issued_at)? > created {
         true => Ok(()),
         false => Err(HookError::denied("this cluster is not registered")),
     }
@@ -113,6 +115,8 @@ async fn create(plane: Shared, Path(name): Path<NodeName>) -> Reply<String> {
 }
 
 async fn register(plane: Shared, Path(name): Path<NodeName>, sent: String) -> Reply<String> {
+    // Certificates count in whole seconds, and `admit` refuses those from the second in which the token was created.
+    tokio::time::sleep(Duration::from_secs(1)).await;
     let waiting = plane.directory.join(format!("{name}.token"));
     if sent.is_empty() || fs::read_to_string(&waiting).await.ok() != Some(sent) {
         return Err(Failure(403, "unknown token".to_owned()));
@@ -131,8 +135,12 @@ async fn list(plane: Shared) -> String {
     online.iter().map(|name| format!("{name}\n")).collect()
 }
 
-async fn relay(plane: Shared, Path((name, path)): Path<(String, String)>) -> Reply<Response> {
-    let connector = Connector::from(plane.proxy.dialer(&name)?).target("service:web".parse()?);
+async fn relay(plane: Shared, uri: Uri) -> Reply<Response> {
+    // The extractor `Path` would decode the path, and leave out the query.
+    let raw = uri.path_and_query().map_or("", |raw| raw.as_str());
+    let rest = raw.strip_prefix("/clusters/").unwrap_or_default();
+    let (name, path) = rest.split_once('/').unwrap_or_default();
+    let connector = Connector::from(plane.proxy.dialer(name)?).target("service:web".parse()?);
     let client = Client::builder(TokioExecutor::new()).build::<_, Body>(connector);
     let page = client.get(format!("http://web/{path}").parse()?).await?;
     Ok(page.map(Body::new))

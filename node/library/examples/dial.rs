@@ -40,6 +40,9 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let response = client.get("http://web/".parse()?).await?;
     let body = to_bytes(Body::new(response.into_body()), 1024).await?;
     println!("{}", str::from_utf8(&body)?);
+    drop(client);
     server.abort();
+    agent_node.shutdown().await;
+    proxy_node.shutdown().await;
     Ok(())
 }

@@ -137,7 +137,7 @@ async fn the_control_plane_survives_a_killed_replica_under_load() -> Result<()> 
     let credentials = Arc::new(Credentials::from_pem(pem[0], pem[1], pem[2])?);
     let parts = Parts::current();
     let mut tasks = JoinSet::new();
-    let routes = Router::new().fallback("page");
+    let routes = Router::new().fallback(async |uri: http::Uri| uri.to_string());
     tasks.spawn(axum::serve(parts.listen("web")?, routes).into_future());
     let node = app::start(AgentConfig::new(credentials, join.proxies).into(), parts).await?;
     let agent = node.agent().unwrap();
@@ -146,6 +146,7 @@ async fn the_control_plane_survives_a_killed_replica_under_load() -> Result<()> 
         await_body(replica, "/clusters", "c1\nc2\n").await;
         await_body(replica, "/clusters/c2/x", "hello, ingress:embedded\n").await;
     }
+    await_body(&first, "/clusters/c1/a%2Fb%20c?page=2", "/a%2Fb%20c?page=2").await;
     assert_eq!(
         call("DELETE", &first, "/clusters/c2", ADMIN).await?,
         (200, String::new())
@@ -163,7 +164,7 @@ async fn the_control_plane_survives_a_killed_replica_under_load() -> Result<()> 
         clients.spawn(async move {
             while served.fetch_add(1, Ordering::Relaxed) < 600 {
                 match call("GET", &address, "/clusters/c1/x", ADMIN).await {
-                    Ok(answer) => assert_eq!(answer, (200, "page".to_owned())),
+                    Ok(answer) => assert_eq!(answer, (200, "/x".to_owned())),
                     Err(error) => assert!(std::mem::take(&mut may_fail), "{error:?}"),
                 }
             }
@@ -180,4 +181,24 @@ async fn the_control_plane_survives_a_killed_replica_under_load() -> Result<()> 
     await_body(&web, "/clusters", "").await;
     assert_eq!(call("GET", &web, "/clusters/c1/x", ADMIN).await?.0, 502);
     Ok(())
+}
+
+#[tokio::test]
+async fn the_control_plane_refuses_an_earlier_cluster_of_the_same_name() -> Result<()> {
+    let directory = tempfile::tempdir()?;
+    let (_replica, [web, _]) = Example::replica(directory.path(), "127.0.0.1:0", &[])?;
+    let register = async || -> Result<String> {
+        let (_, token) = call("PUT", &web, "/clusters/c1", ADMIN).await?;
+        Ok(call("POST", &web, "/register/c1", &token).await?.1)
+    };
+    let earlier = JoinFile::parse(&register().await?).unwrap();
+    call("DELETE", &web, "/clusters/c1", ADMIN).await?;
+    register().await?;
+
+    let pem = [&earlier.ca, &earlier.cert, &earlier.key].map(String::as_bytes);
+    let credentials = Arc::new(Credentials::from_pem(pem[0], pem[1], pem[2])?);
+    let config = AgentConfig::new(credentials, earlier.proxies);
+    let node = app::start(config.into(), Parts::current()).await?;
+    let agent = node.agent().unwrap();
+    until(|| matches!(agent.status(), ConnectionState::Refused(_))).await
 }
