@@ -109,7 +109,8 @@ class Owners(Case):
 
     def test_built_in_workload_keeps_its_name(self):
         self.assert_prints("owners/billing", "printenv WORKLOAD", "billing")
-        self.assert_refused("owners/billing --intercept billing-rw=9 --all", "for the Pod billing-1")
+        self.assert_refused("owners/billing --intercept billing-rw=9 --all", "no table covers the Cluster billing")
+        self.assert_refused("owners/billing-1", "the Cluster billing is not offered")
 
     def test_several_services_are_listed(self):
         self.assert_refused("owners/hello-00001 --intercept 9", "with one of hello-metrics, hello-private")

@@ -45,9 +45,6 @@ pub(super) struct Offer<'a> {
     pub(super) table: &'a WorkloadConfig,
     pub(super) kind: &'a str,
     pub(super) name: &'a str,
-    /// Not set where `*` covers the pod only because its owner resembles a built-in one. That permits intercepts,
-    /// because the pods of a Rollout may have the template of a Deployment with the same name.
-    starts_sessions: bool,
 }
 
 /// Returns the table with this name, or else `*`.
@@ -63,14 +60,6 @@ pub(super) fn table_named<'a>(
 /// sources of its own is complete without an object, so it must state the kind.
 pub(super) fn may_name_any_kind(table: &WorkloadConfig) -> bool {
     table.name != NameOrAny::Any && table.kind.is_none() && !table.has_sources()
-}
-
-/// Whether the table of any pod can depend on its custom owner.
-pub(super) fn depends_on_owners(sessions: &SessionsConfig) -> bool {
-    let mut tables = sessions.workloads.iter();
-    tables.any(|table| {
-        table.name != NameOrAny::Any || table.kind.is_some() || !table.extra_kinds.is_empty()
-    })
 }
 
 impl Lineage {
@@ -114,12 +103,14 @@ impl Lineage {
         let parts = self.parts.iter().filter_map(|part| tables.built_in(part));
         let mut offers = Vec::from_iter(parts.filter(Offer::is_named));
         let mut of_workload = tables.built_in(&self.workload);
-        if let Some((offer, custom)) = of_workload.as_mut().zip(self.custom.as_ref())
-            && custom.is_nearest
-            && !self.parts.is_empty()
-        {
-            offer.kind = custom.kind();
-            offer.starts_sessions = offer.is_named();
+        if let Some(custom) = self.custom.as_ref().filter(|custom| custom.is_nearest) {
+            // The pod only resembles one of a built-in workload, so `*` needs the owner's kind in `extra_kinds`.
+            of_workload = of_workload.filter(Offer::is_named);
+            if let Some(offer) = &mut of_workload
+                && !self.parts.is_empty()
+            {
+                offer.kind = custom.kind();
+            }
         }
         let of_custom = self.custom.as_ref().and_then(|it| tables.custom(it));
         match (of_workload, of_custom) {
@@ -137,8 +128,7 @@ impl Lineage {
 
     /// Checks that a session with this name may have the object's variables. The error names one that may.
     pub(super) fn check_name(&self, tables: Tables<'_>, name: &str) -> Result<(), String> {
-        let mut offers = self.offers(tables);
-        offers.retain(|offer| offer.starts_sessions);
+        let offers = self.offers(tables);
         if offers.iter().any(|offer| offer.name == name) {
             return Ok(());
         }
@@ -206,12 +196,7 @@ impl<'a> Tables<'a> {
     fn built_in(self, (kind, name): &'a (WorkloadKind, String)) -> Option<Offer<'a>> {
         let (kind, table) = (kind.as_str(), self.named(name)?);
         let is_wanted = table.kind.as_ref().is_none_or(|it| it.as_str() == kind);
-        is_wanted.then_some(Offer {
-            table,
-            kind,
-            name,
-            starts_sessions: true,
-        })
+        is_wanted.then_some(Offer { table, kind, name })
     }
 
     /// Whether a table may name the owner, but the agent has not looked for a namesake since the config changed.
@@ -234,7 +219,6 @@ impl<'a> Tables<'a> {
             table,
             kind: owner.kind(),
             name: &owner.name,
-            starts_sessions: true,
         })
     }
 }

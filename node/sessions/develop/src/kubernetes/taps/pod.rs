@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use super::TapTarget;
 use crate::kubernetes::fields::{Owner, PortReference};
-use crate::kubernetes::lineage::{CustomOwner, Lineage, Tables, depends_on_owners};
+use crate::kubernetes::lineage::{CustomOwner, Lineage, Tables};
 use crate::kubernetes::objects::{Container, Pod, Resources};
 use crate::kubernetes::pod::{MESH_LABEL, nano_units};
 use crate::remedy::{Remedy, in_config, in_own_table};
@@ -52,11 +52,11 @@ impl Pod {
         self.metadata.owner_references.first()
     }
 
-    /// Returns `None` until the agent has followed the pod's owner, if the config makes that necessary.
+    /// Returns `None` until the agent has followed the pod's owner.
     pub(super) fn lineage(&self, rights: &Rights<'_>) -> Option<Lineage> {
-        let custom = match self.owner().map(|owner| rights.owners.get(owner)) {
-            Some(None) if depends_on_owners(rights.sessions) => return None,
-            followed => followed.flatten().cloned().flatten(),
+        let custom = match self.owner() {
+            Some(owner) => rights.owners.get(owner)?.clone(),
+            None => None,
         };
         let (name, owners) = (&self.metadata.name, &self.metadata.owner_references);
         Some(Lineage::new(WorkloadKind::Pod, name, owners, custom))
