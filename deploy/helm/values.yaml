@@ -2,7 +2,7 @@
 #
 # An empty key means none, or off. For a section, and for a value that the chart cannot do without, it means the default.
 # - Names, sizes and numbers that the chart needs keep their defaults, as do the Service's `type` and `protocols`.
-# - An empty agent.who or agent.access.group means no user or no group. An empty proxy.dialers counts as not set.
+# - An empty agent.access.group means no group. An empty agent.who or proxy.dialers counts as not set.
 # - With an empty `resources` or `podSecurityContext`, or an empty key in them, the pods do not get that setting.
 # - An empty required key in a list's entry is an error, and so is an empty claim of `sso`.
 
@@ -114,9 +114,10 @@ agent:
   replicas: 1
   # Further destinations that the agent may dial, as in ["*.svc.cluster.local:80"].
   allow: []
-  # The users of `access` and `develop`, as user:NAME or group:NAME; a star matches any text.
+  # The users of `access` and `develop`, which need it, as user:NAME or group:NAME; a star matches any text. With `access`,
+  # a star or a group lets an intruder in the agent act as any user of the cluster, because RBAC has no patterns.
   # They also need a grant at the proxies, such as that of proxy.dialers.
-  who: ["user:dev-*"]
+  who:
   # Lets them use kubectl, in the group mesh:GROUP. They have the rights that you bind to it.
   access:
     enabled: false

@@ -143,7 +143,8 @@ def address():
 def agent():
     """Installs the agent `prod`."""
     shop()
-    script = manual("The agent")
+    # The tests have further users.
+    script = manual("The agent").replace("--who user:dev-alice", "--who 'user:dev-*'")
     # The manifests also contain objects outside of the namespaces.
     (WORK / "prod.yaml").touch()
     remove_at_exit("--wait=false -f prod.yaml")

@@ -87,7 +87,7 @@ def kube_install(name, options, tables=""):
     """Installs or changes an agent in the namespace mesh-NAME. `tables` are added to its config."""
     prepare(name)
     operator.run(f"""
-        mesh kube install --join {name}.join --image {IMAGE} --namespace mesh-{name} --develop owners {options} |
+        mesh kube install --join {name}.join --image {IMAGE} --namespace mesh-{name} --develop owners --who 'user:dev-*' {options} |
             tee {name}.yaml | kubectl apply -f -
     """)
     if tables:
@@ -106,7 +106,7 @@ def helm_upgrade(name, options):
             kubectl -n mesh-{name} create secret generic mesh-agent --from-file agent.join={name}.join
         helm -n mesh-{name} upgrade --install --wait mesh {shlex.quote(str(REPOSITORY / "deploy/helm"))} \
             --set image.repository={repository} --set-string image.tag={tag} \
-            --set proxy.enabled=false --set 'agent.develop={{owners}}' {options}
+            --set proxy.enabled=false --set 'agent.develop={{owners}},agent.who={{user:dev-*}}' {options}
         helm -n mesh-{name} get manifest mesh >{name}.yaml
     """)
 

@@ -29,7 +29,7 @@ def application():
 
 def install(name, option):
     operator.run(f"""
-        mesh kube install --join {name}.join --image {IMAGE} --namespace mesh-{name} --develop store --tap {option} |
+        mesh kube install --join {name}.join --image {IMAGE} --namespace mesh-{name} --develop store --who 'user:dev-*' --tap {option} |
             tee {name}.yaml | kubectl apply -f -
     """)
 

@@ -12,7 +12,7 @@ from programs import WORK, Person
 DIRECTORY = WORK / "chart"
 shutil.copytree(REPOSITORY / "deploy", DIRECTORY / "deploy")
 TEMPLATE = "helm template mesh deploy/helm --namespace mesh"
-TAP = "agent.develop={shop},agent.tap.enabled=true,proxy.dialers={user:dev-*}"
+TAP = "agent.develop={shop},agent.who={user:dev-*},agent.tap.enabled=true,proxy.dialers={user:dev-*}"
 IDENTITY = "--set tls.cert=certs/proxy-0.pem --set tls.key=certs/proxy-0.key --set quic.advertise=127.0.0.1:7443"
 MONITORING = "prometheusRule.enabled=true,grafanaDashboard.enabled=true"
 EVERYTHING = f"{TAP},agent.access.enabled=true,signer.enabled=true,serviceMonitor.enabled=true,proxy.tokensSecret=tokens"
@@ -20,7 +20,7 @@ EVERYTHING = f"{TAP},agent.access.enabled=true,signer.enabled=true,serviceMonito
 SCHEMA = json.loads((DIRECTORY / "deploy/helm/values.schema.json").read_text())
 ALL_PARTS = {
     "proxy": {"tokensSecret": "tokens", "dialers": ["user:dev-*"]},
-    "agent": {"develop": ["shop"], "tap": {"enabled": True}, "access": {"enabled": True}},
+    "agent": {"who": ["user:dev-*"], "develop": ["shop"], "tap": {"enabled": True}, "access": {"enabled": True}},
     "signer": {"enabled": True},
     "serviceMonitor": {"enabled": True},
 }
@@ -156,17 +156,17 @@ class Chart(unittest.TestCase):
         self.assert_agree(chart, other, "^(Namespace|Role|ServiceAccount|Deployment|ConfigMap.*agent)")
 
     def test_agrees_with_kube_install(self):
-        tap = "agent.join --develop shop --tap"
+        tap = "agent.join --who 'user:dev-*' --develop shop --tap"
         for options, values in (
             ("agent.join", ""),
             ("enrol.join --replicas 3 --allow db:5432", "agent.enrol=true,agent.replicas=3,agent.allow={db:5432}"),
-            ("agent.join --access", "agent.access.enabled=true"),
+            ("agent.join --access --who 'user:a*'", "agent.access.enabled=true,agent.who={user:a*}"),
             ("agent.join --access ops --who user:a", "agent.access.enabled=true,agent.access.group=ops,agent.who={user:a}"),
             ("agent.join --access --who user:a --who group:b", "agent.access.enabled=true,agent.who={user:a,group:b}"),
-            ("agent.join --develop a --develop b --secrets-for user:a", "agent.develop={a,b},agent.secretsFor={user:a}"),
-            ("agent.join --develop a --pod-ports 6432,6379", "agent.develop={a},agent.podPorts={6432,6379}"),
-            ("agent.join --develop a --other-containers worker", "agent.develop={a},agent.otherContainers={worker}"),
-            ("agent.join --develop a --extra-kinds Rollout,Revision", "agent.develop={a},agent.extraKinds={Rollout,Revision}"),
+            ("agent.join --who user:a --develop a --develop b --secrets-for user:a", "agent.who={user:a},agent.develop={a,b},agent.secretsFor={user:a}"),
+            ("agent.join --who user:a --develop a --pod-ports 6432,6379", "agent.who={user:a},agent.develop={a},agent.podPorts={6432,6379}"),
+            ("agent.join --who user:a --develop a --other-containers worker", "agent.who={user:a},agent.develop={a},agent.otherContainers={worker}"),
+            ("agent.join --who user:a --develop a --extra-kinds Rollout,Revision", "agent.who={user:a},agent.develop={a},agent.extraKinds={Rollout,Revision}"),
             (tap, TAP),
             (f"{tap} --close-earlier", f"{TAP},agent.tap.closeEarlier=true"),
             (f"{tap} --volumes read", f"{TAP},agent.tap.volumes=read"),
@@ -422,7 +422,6 @@ class Chart(unittest.TestCase):
         nothing = {"requests": None, "limits": None}
         none = {f"{part}.enabled": False for part in ("proxy", "agent", "networkPolicy")}
         none |= {f"{part}.resources": nothing for part in ("proxy", "agent", "signer")}
-        none |= {"agent.who": []}
         # These have no other spelling for none.
         removed = {
             "podSecurityContext": "runAsUser: 65532",
@@ -446,8 +445,8 @@ class Chart(unittest.TestCase):
             with self.subTest(name):
                 # The tap is rejected without namespaces.
                 base = without(ALL_PARTS, ("agent", "tap")) if name == "agent.develop" else ALL_PARTS
-                # Without proxy.dialers, so are tokens, sessions and kubectl.
-                if name in ("proxy", "proxy.dialers"):
+                # Without proxy.dialers, so are tokens, sessions and kubectl. The last two also need agent.who.
+                if name in ("proxy", "proxy.dialers", "agent.who"):
                     base = {}
                 output = render(merged(base, nested(path, None)))
                 if name in removed:
@@ -475,7 +474,7 @@ class Chart(unittest.TestCase):
             self.assertIn("claims", author.attempt(f"{TEMPLATE} -f -", json.dumps(values)).stderr)
 
     def test_empty_keys_grant_nothing(self):
-        for agent, rules in ({"who": None}, None), ({"who": ["user:a"], "access": {"group": None}, "tap": {"volumes": None}}, ["users"]):
+        for agent, rules in ({"who": []}, None), ({"who": ["user:a"], "access": {"group": None}, "tap": {"volumes": None}}, ["users"]):
             chart = objects(f"{TEMPLATE} -f -", merged(ALL_PARTS, {"agent": agent}))
             role = chart.get("ClusterRole//mesh-access")
             self.assertEqual(role and [it["resources"][0] for it in role["rules"]], rules)
@@ -512,7 +511,7 @@ class Chart(unittest.TestCase):
     def test_tokens_sessions_and_kubectl_need_dialers(self):
         for value in "proxy.tokensSecret=tokens", "agent.develop={shop}", "agent.access.enabled=true", "proxy.kubectlIngress=true":
             with self.subTest(value):
-                command = f"{TEMPLATE} --set '{value}'"
+                command = f"{TEMPLATE} --set 'agent.who={{user:a}},{value}'"
                 for unset in "", "--set proxy.dialers=null":
                     result = author.attempt(f"{command} {unset}")
                     self.assertEqual((result.returncode, result.stdout), (1, ""))
@@ -636,6 +635,8 @@ class Chart(unittest.TestCase):
             ("agent.secret=proxy-certs", "one of its own"),
             ("agent.replicas=2", "set agent.enrol"),
             ("agent.enrol=true,agent.access.enabled=true", "fixed name"),
+            ("proxy.dialers={user:a},agent.access.enabled=true", "agent.who is not set"),
+            ("proxy.enabled=false,agent.develop={shop},agent.who=null", "agent.who is not set"),
             ("sso.issuer=https://id.test", "set signer.enabled"),
             ("sso.host=proxy.example.com", "needs an HTTPS ingress"),
             ("signer.enabled=true,sso.clientId=a", "set sso.issuer"),

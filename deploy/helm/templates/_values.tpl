@@ -21,7 +21,7 @@ An empty key means none, or off. If there is no such thing, as for a section or 
 {{/* Takes a list of a section and its defaults. */}}
 {{- define "mesh.values.fill" }}
 {{- $section := first . }}
-{{- $canBeNone := list "enabled" "resources" "externalTrafficPolicy" "who" "group" "monitoringNamespace" }}
+{{- $canBeNone := list "enabled" "resources" "externalTrafficPolicy" "group" "monitoringNamespace" }}
 {{- range $key, $default := last . }}
   {{- if has $key $canBeNone }}
   {{- else if not (hasKey $section $key) }}{{ $_ := set $section $key $default }}
@@ -49,7 +49,6 @@ agent:
   enabled: true
   secret: mesh-agent
   replicas: 1
-  who: ["user:dev-*"]
   access: { group: devs }
   tap: { volumes: none }
   resources: { requests: { cpu: 50m, memory: 64Mi }, limits: { memory: 512Mi } }

@@ -63,8 +63,8 @@ spec:
             {{- end }}
             - --config
             - /etc/mesh/config/{{ $component }}.toml
-          {{- /* The agent's refusals then name the chart's values. Without agent.who, its tables are in agent.config. */}}
-          {{- $marker := and (eq $component "agent") (not (empty $own.who)) | ternary (list (dict "name" "MESH_INSTALLED_BY" "value" "helm")) list }}
+          {{- /* The agent's refusals then name the chart's values. If agent.who is [], its tables are in agent.config. */}}
+          {{- $marker := and (eq $component "agent") (or (not (hasKey $own "who")) (not (empty $own.who))) | ternary (list (dict "name" "MESH_INSTALLED_BY" "value" "helm")) list }}
           {{- with concat $marker ($own.extraEnv | default list) }}
           env: {{- toYaml . | nindent 12 }}
           {{- end }}

@@ -98,3 +98,6 @@
 {{- if and $proxy.enabled $hasClients (not (hasKey $proxy "dialers")) }}
   {{- fail "proxy.dialers is not set, but tokens, sessions and kubectl need a grant: name the users, groups and tokens that may reach all agents, as in --set 'proxy.dialers={user:dev-*,token:ci}'; if proxy.config or sso.dialGroups has all your grants, pass --set-json 'proxy.dialers=[]'" }}
 {{- end }}
+{{- if and $agent.enabled (or $agent.access.enabled $agent.develop) (not (hasKey $agent "who")) }}
+  {{- fail "agent.who is not set, but sessions and kubectl need it: name the users, as in --set 'agent.who={user:alice,user:bob}'; with agent.access, a group or a pattern such as user:dev-* lets an intruder in the agent act as ANY user of the cluster" }}
+{{- end }}

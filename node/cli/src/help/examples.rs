@@ -149,7 +149,7 @@ pub(super) const EXAMPLES: &[(&str, &[&str])] = &[
         "mesh share 192.168.1.20:80 --join laptop.join",
     ]),
     ("mesh kube install", &[
-        "mesh kube install --join prod.join --image IMAGE --access --develop shop --tap | kubectl apply -f -",
+        "mesh kube install --join prod.join --image IMAGE --who user:alice --access --develop shop --tap | kubectl apply -f -",
         "mesh kube install --join image.join --image IMAGE --replicas 3 --allow '*.shop.svc.cluster.local:80' > agent.yaml",
     ]),
     ("mesh kube login", &[

@@ -80,7 +80,7 @@ fn each_option_adds_only_its_rights() -> Result {
         "mesh:1#\""
     );
 
-    let (access, notes) = install(&dir, "agent.join --access")?;
+    let (access, notes) = install(&dir, "agent.join --access --who user:dev-*")?;
     let names = |manifests| {
         Value::from_iter(
             rules(manifests)[1..]
@@ -103,7 +103,7 @@ fn each_option_adds_only_its_rights() -> Result {
     for (options, secrets) in [("", 0), (" --secrets-for user:alice", 2)] {
         let (develop, _) = install(
             &dir,
-            &format!("agent.join --develop shop --develop data{options}"),
+            &format!("agent.join --who user:a --develop shop --develop data{options}"),
         )?;
         let rules = &rules(&develop)[1..];
         let mut verbs = rules
@@ -154,7 +154,7 @@ fn commas_separate_allow_rules_except_in_a_path() -> Result {
 #[test]
 fn rights_of_the_tap_follow_their_policy() -> Result {
     let dir = files()?;
-    let options = "agent.join --namespace 123 --develop shop";
+    let options = "agent.join --namespace 123 --who user:a --develop shop";
     let (plain, _) = install(&dir, options)?;
     assert_eq!(plain.of("ValidatingAdmissionPolicy").count(), 0);
     let (tap, notes) = install(&dir, &format!("{options} --tap"))?;
@@ -213,8 +213,10 @@ fn writing_and_unflagged_requests_need_their_options() -> Result {
         (" --intercept-all", "none", true),
         (" --close-earlier", "none", false),
     ] {
-        let (manifests, notes) =
-            install(&dir, &format!("agent.join --develop shop --tap{option}"))?;
+        let (manifests, notes) = install(
+            &dir,
+            &format!("agent.join --who user:a --develop shop --tap{option}"),
+        )?;
         let config = fs::read_to_string(dir.path().join("agent.toml"))?;
         let has = |line: &str| config.lines().any(|it| it == line);
         assert!(has("tap = true") && has(r#"intercept = ["*"]"#), "{config}");
@@ -270,6 +272,8 @@ fn unsafe_combinations_print_nothing() -> Result {
         ("agent.join --namespace default", "for the agent alone"),
         ("agent.join --replicas 2", "mesh certs bundle enrol"),
         ("enrol.join --access", "mesh certs bundle agent"),
+        ("agent.join --access", "--who user:alice"),
+        ("agent.join --develop shop", "--who user:alice"),
         ("user.join", "mesh certs bundle agent"),
         ("agent.join --access system:masters", "--access"),
         ("agent.join --secret shop/prod", "name of a Secret"),

@@ -13,8 +13,9 @@ use super::fleet::MixedVersions;
 use super::{Names, Version, items, lost, members, path_in};
 
 /// The defaults of the release's flags that have changed. Each has a step under "Upgrading" in the changelog.
-const FORMER_FLAG_DEFAULTS: [&str; 4] = [
+const FORMER_FLAG_DEFAULTS: [&str; 5] = [
     " kube install: default read",
+    " kube install: default user:dev-*",
     " setup agent: default 7480",
     " setup cluster: default 7480",
     " setup proxy: default 7480",

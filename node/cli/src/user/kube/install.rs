@@ -50,8 +50,8 @@ pub(super) struct InstallArgs {
     /// Offer the workloads and Services of this namespace to the sessions of --who; may be repeated.
     #[arg(long, value_name = "NAMESPACE", value_delimiter = ',')]
     develop: Vec<NodeName>,
-    /// The users of --access and --develop, as user:NAME or group:NAME; a star matches any text. May be repeated.
-    #[arg(long, value_name = "USERS", default_value = "user:dev-*", value_parser = users, value_delimiter = ',')]
+    /// The users of --access and --develop, which need it, as user:NAME or group:NAME; a star matches any text. May be repeated.
+    #[arg(long, value_name = "USERS", value_parser = users, value_delimiter = ',')]
     who: Vec<PrincipalPattern>,
     /// The users whose sessions also get the values of Secrets; may be repeated.
     #[arg(long, value_name = "USERS", value_parser = users, requires = "develop", value_delimiter = ',')]
@@ -175,6 +175,13 @@ impl InstallArgs {
             return Err(format!(
                 "--replicas: only one pod of a named agent would get the requests; pass a file of `{PROGRAM} certs bundle enrol` as --join"
             ));
+        }
+        // An empty list of `resourceNames` would also mean all users.
+        if self.who.is_empty() && (self.access.is_some() || !self.develop.is_empty()) {
+            return Err(
+                "--access and --develop need --who: name the users, as in --who user:alice,user:bob; with --access, \
+                 a group or a pattern such as 'user:dev-*' lets an intruder in the agent act as ANY user of the cluster".into(),
+            );
         }
         Ok(())
     }
