@@ -44,6 +44,7 @@ ARGUMENTS = {
     "has_low_port": {"type": "bool", "required": True},
     "wait_seconds": {"type": "int", "required": True},
     "package": {},
+    "authorities": {"type": "list", "elements": "str", "default": []},
     "removes_package": {"type": "bool", "default": False},
     # The rest matters only outside check mode.
     "identity": {"no_log": True},
@@ -327,7 +328,11 @@ def converge(node: Node) -> dict[str, Any]:
     unit = node.unit_properties()
     status = node.query("status", "--admin", f"unix:/run/mesh/{node.name}/admin.sock")
     replaces_binary = PROGRAM.exists() and not is_same(PROGRAM, node.binary)
-    needs_identity = not certificates or is_due(certificates[0]) or node.new_key_file.exists()
+    digests = [certificate["sha256"] for certificate in certificates]
+    # The order matters, because the second round of a rotation changes only which authority comes first, and thus issues.
+    # An intermediate appears twice, because it is also in the node's chain.
+    has_other_authorities = node.params["authorities"] not in ([], list(dict.fromkeys(digests[1:])))
+    needs_identity = not certificates or is_due(certificates[0]) or has_other_authorities or node.new_key_file.exists()
 
     changes = [f"{'removes' if text is None else 'writes'} {path}" for path, text in files.items()]
     changes += [f"changes the key {key}" for key in keys]
@@ -354,7 +359,7 @@ def converge(node: Node) -> dict[str, Any]:
         "replaces_binary": replaces_binary,
         "needs_identity": needs_identity,
         "only_renews": changes == ["issues an identity"],
-        "certificates": [certificate["sha256"] for certificate in certificates],
+        "certificates": digests,
         "new_key_time": issued.strftime(TIME_FORMAT) if issued and node.new_key_file.exists() else "",
         "returning_access": returning_access,
     }

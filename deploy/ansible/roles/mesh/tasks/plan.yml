@@ -26,6 +26,15 @@
       The inventory must not set join, include, tls.deny, admin or reload_on, on which the role relies. The keys of
       mesh_files are names without a directory, and do not end in .toml, .yaml, .agents, .files, .new-key, .next or .current.
 
+- name: Check that Prometheus can scrape the proxy
+  ansible.builtin.assert:
+    quiet: true
+    that: mesh_settings.metrics.listen is defined
+    fail_msg: >-
+      The group mesh_monitors needs metrics.listen in the proxies' mesh_config or mesh_host_config. That listener has no
+      authentication, so name a private address with port 7481, or 0.0.0.0:7481 if a firewall protects the port.
+  when: mesh_role == 'proxy' and groups.mesh_monitors | default([]) | length > 0
+
 # Only the new binary can judge the config.
 - name: Lend the host the package for --check
   ansible.builtin.copy:
@@ -47,6 +56,7 @@
     has_low_port: "{{ mesh_settings | mesh_has_low_port }}"
     package: "{{ mesh_lent_package_file if mesh_lends_package else mesh_package_file }}"
     wait_seconds: "{{ mesh_wait_seconds }}"
+    authorities: "{{ mesh_authorities }}"
     removes_package: "{{ mesh_lends_package }}"
   check_mode: true
   register: mesh_plan

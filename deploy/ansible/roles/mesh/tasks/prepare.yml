@@ -44,6 +44,26 @@
   vars:
     mesh_must_sign: false
 
+# Such an entry would spread without the CA's signature, and the agents would still accept the proxy.
+- name: Check that mesh_denied names no proxy in another way
+  ansible.builtin.assert:
+    quiet: true
+    that: mesh_unclear | length == 0
+    fail_msg: >-
+      The role revokes a proxy only as proxy:NAME, but these entries of mesh_denied may cover one: {{ mesh_unclear | join(', ') }}.
+      Write names such as proxy:p1 or user:bob, or remove each entry and pass it to `mesh certs deny ENTRY --dir {{ mesh_ca_dir }}`.
+  vars:
+    mesh_unclear: "{{ mesh_denied | map('trim') | select('match', '(?i)serial|spiffe://[^/]*/proxy/') | list }}"
+
+# A run that issues nothing needs no CA.
+- name: Read the authorities that the nodes must trust
+  mesh_ca:
+    program: "{{ mesh_command }}"
+    argv: [show, --json, "{{ mesh_ca_dir }}/ca.pem"]
+  register: mesh_shown_ca
+  failed_when: false
+  run_once: true
+
 - name: Set up the balancer
   ansible.builtin.include_tasks: balancer.yml
   when: "'mesh_balancers' in group_names"

@@ -7,8 +7,10 @@
     argv: [sh, -c, 'mesh certs show --json "$0" || exit 1', "{{ mesh_signer_dir }}/signer.join"]
   register: mesh_signer_identity
   check_mode: false
-  # It is missing, or has expired. Otherwise the signer renews it.
-  changed_when: mesh_signer_identity.rc != 0
+  # It is missing, has expired, or has other authorities. Otherwise the signer renews it.
+  changed_when: >-
+    mesh_signer_identity.rc != 0
+    or mesh_authorities not in [[], (mesh_signer_identity.stdout | from_json)[1:] | map(attribute='sha256') | unique | list]
   failed_when: false
 
 - name: Install the signer

@@ -7,6 +7,8 @@ mesh_signer_dir: /var/lib/mesh-signer
 
 mesh_ca_path: "{{ [playbook_dir, mesh_ca_dir] | path_join }}"
 mesh_lifetimes_file: "{{ mesh_ca_path }}/lifetimes.toml"
+# The digests of the certificates in ca.pem, in their order. A controller without the CA has none.
+mesh_authorities: "{{ mesh_shown_ca.stdout | default('[]') | from_json | map(attribute='sha256') | unique | list }}"
 
 mesh_gets_package: "{{ mesh_package | length > 0 and (mesh_is_node or 'mesh_monitors' in group_names or 'mesh_signers' in group_names) }}"
 mesh_package_beside_inventory: "{{ [inventory_dir | default('', true), mesh_package] | path_join }}"
@@ -25,7 +27,7 @@ mesh_expected_agents: "{{ mesh_agent_hosts | mesh_node_names(hostvars) if mesh_r
 
 mesh_revoked_proxies: >-
   {{ mesh_removed_proxy_hosts | mesh_node_names(hostvars) | map('regex_replace', '^', 'proxy:') | list
-   + mesh_denied | select('match', 'proxy:') | list }}
+   + mesh_denied | map('trim') | select('match', 'proxy:') | list }}
 # An agent that reaches only a revoked proxy learns of it in no other way. It need not learn the names of other agents and users.
 mesh_own_revoked: >-
   {{ mesh_revoked_proxies + mesh_denied + mesh_removed_agent_hosts | mesh_node_names(hostvars) | map('regex_replace', '^', 'agent:') | list
@@ -44,11 +46,5 @@ mesh_proxy_keys:
 mesh_agent_keys:
   agent:
     proxies: ["{{ mesh_address if mesh_address is search(':') else mesh_address ~ ':7443' }}"]
-mesh_metrics_keys:
-  metrics:
-    listen: 0.0.0.0:7481
-mesh_is_scraped: "{{ groups.mesh_monitors | default([]) | length > 0 and mesh_role == 'proxy' }}"
-mesh_settings: >-
-  {{ (mesh_proxy_keys if mesh_role == 'proxy' else mesh_agent_keys)
-   | combine(mesh_metrics_keys if mesh_is_scraped else {}, mesh_config, mesh_host_config, recursive=true) }}
+mesh_settings: "{{ (mesh_proxy_keys if mesh_role == 'proxy' else mesh_agent_keys) | combine(mesh_config, mesh_host_config, recursive=true) }}"
 mesh_settings_text: "{{ mesh_settings | to_nice_yaml(indent=2) }}"
