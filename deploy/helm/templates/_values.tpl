@@ -44,6 +44,7 @@ proxy:
   service: { type: LoadBalancer, port: 7443, protocols: [UDP, TCP], externalTrafficPolicy: Local }
   udpService: {}
   storage: { size: 100Mi }
+  terminationGracePeriodSeconds: 620
   resources: { requests: { cpu: 100m, memory: 128Mi }, limits: { memory: 1Gi } }
 agent:
   enabled: true
