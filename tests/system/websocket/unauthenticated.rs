@@ -159,6 +159,35 @@ async fn unauthenticated_tcp_clients_are_bounded() -> Result {
     Ok(())
 }
 
+#[tokio::test]
+async fn each_listener_warns_once_without_free_descriptors() -> Result {
+    let (cluster, ports) = (WebCluster::new()?, Ports::new()?);
+    let config = ports.config("");
+    let mut proxy = start(cluster.proxy("proxy-1", &config)?, "proxy started")?;
+    let limited = programs::command("prlimit")?
+        .arg(format!("--pid={}", proxy.id()))
+        .arg("--nofile=3:")
+        .status()?;
+    ensure!(limited.success(), "prlimit: {limited}");
+
+    let _user = TcpStream::connect(ports.http).await?;
+    let _node = TcpStream::connect(ports.quic).await?;
+    let warnings = [
+        "cannot accept a connection of a user",
+        "cannot accept a TCP connection of a node",
+    ];
+    for warning in warnings {
+        proxy.wait_for_log(warning)?;
+    }
+    // Each listener tries again ten times.
+    sleep(Duration::from_secs(1)).await;
+    let log = proxy.log();
+    for warning in warnings {
+        ensure!(log.matches(warning).count() == 1, "{log}");
+    }
+    Ok(())
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stalled_clients_are_closed_after_the_handshake_timeout() -> Result {
     let (cluster, ports) = (WebCluster::new()?, Ports::new()?);

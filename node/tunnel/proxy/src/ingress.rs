@@ -61,8 +61,8 @@ use crate::context::lifecycle::{Lifecycle, Phase};
 use crate::context::metrics::outcomes::OutcomeCounters;
 use crate::context::settings::ProxySettings;
 use crate::edge::PrepareIngress;
-use crate::listen::ACCEPT_PAUSE;
 use crate::listen::websocket::WebSocketServer;
+use crate::listen::{ACCEPT_PAUSE, ACCEPT_WARNING_INTERVAL};
 use crate::log_target;
 use crate::router::stream::Stream;
 use crate::router::{EdgeDialer, Router};
@@ -283,6 +283,7 @@ async fn serve<S: ServeConnection>(
     let mut background = Tasks::new("ingress background");
     background.spawn(server.clone().background());
     let mut reloads = ingress.settings.changes();
+    let mut accept_failures = Throttle::every(ACCEPT_WARNING_INTERVAL);
     let leaving = ingress.leaving();
     tokio::pin!(leaving);
     loop {
@@ -324,7 +325,9 @@ async fn serve<S: ServeConnection>(
                 }
             }
             (_, Err(error)) => {
-                tracing::warn!(target: log_target::INGRESS, listen = %ingress.name, %error, "cannot accept a connection of a user; is the limit of open files (ulimit -n) reached?");
+                if accept_failures.should_report(()) {
+                    tracing::warn!(target: log_target::INGRESS, listen = %ingress.name, %error, "cannot accept a connection of a user; is the limit of open files (ulimit -n) reached?");
+                }
                 tokio::select! {
                     () = &mut leaving => break,
                     () = tokio::time::sleep(ACCEPT_PAUSE) => {}

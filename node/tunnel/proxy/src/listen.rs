@@ -45,6 +45,9 @@ const NO_UDP_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIF
 /// lack of file descriptors, so an immediate retry would fail too.
 pub(super) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
+/// How often a listener repeats its warning about failed accepts.
+pub(super) const ACCEPT_WARNING_INTERVAL: Duration = Duration::from_secs(60);
+
 /// Binds an endpoint for each shard. Returns their common address and the endpoints, or [`NO_UDP_ADDRESS`] and none if
 /// the UDP port is turned off.
 ///

@@ -28,6 +28,7 @@ use mesh_io::live::Live;
 use mesh_io::net::Socket;
 use mesh_io::ports::file_limits;
 use mesh_io::tasks::Tasks;
+use mesh_io::throttle::Throttle;
 use mesh_link::quic::driver::ServerConfigs;
 use mesh_link::quic::endpoint::EndpointError;
 use mesh_proto::close::CloseCode;
@@ -43,9 +44,9 @@ use self::port::WebSocketPort;
 pub use self::request::AcceptedRequest;
 use self::request::ConnectionToken;
 pub use self::request::is_from_node;
-use super::ACCEPT_PAUSE;
 use super::accept::{self, QuicAcceptor};
 use super::admission::Admission;
+use super::{ACCEPT_PAUSE, ACCEPT_WARNING_INTERVAL};
 use crate::context::environment::Environment;
 use crate::context::lifecycle::Lifecycle;
 use crate::context::metrics::WebSocketResult;
@@ -182,13 +183,14 @@ impl WebSocketServer {
 
         let mut tasks = Tasks::new("WebSocket connection");
         let mut shards = shards.iter().cycle();
+        let mut accept_failures = Throttle::every(ACCEPT_WARNING_INTERVAL);
         loop {
             let node = tokio::select! {
                 biased;
                 () = self.lifecycle.cut.cancelled() => break,
                 () = tasks.reap() => continue,
                 Some(node) = from_ingress.recv() => node,
-                node = next_socket(&self.port, &self.lifecycle) => node,
+                node = next_socket(&self.port, &self.lifecycle, &mut accept_failures) => node,
             };
 
             let span = accept::span(node.remote, PacketTransport::WebSocket);
@@ -227,7 +229,11 @@ impl WebSocketServer {
 }
 
 /// Accepts the next connection on the proxy's own listener. Pauses and retries after an error.
-async fn next_socket(port: &WebSocketPort, lifecycle: &Lifecycle) -> NodeSocket {
+async fn next_socket(
+    port: &WebSocketPort,
+    lifecycle: &Lifecycle,
+    failures: &mut Throttle,
+) -> NodeSocket {
     loop {
         match port.accept(lifecycle).await {
             Ok(socket) => {
@@ -238,7 +244,9 @@ async fn next_socket(port: &WebSocketPort, lifecycle: &Lifecycle) -> NodeSocket 
                 }
             }
             Err(error) => {
-                tracing::warn!(target: log_target::PROXY, %error, "cannot accept a TCP connection of a node; is the limit of open files (ulimit -n) reached?");
+                if failures.should_report(()) {
+                    tracing::warn!(target: log_target::PROXY, %error, "cannot accept a TCP connection of a node; is the limit of open files (ulimit -n) reached?");
+                }
                 tokio::time::sleep(ACCEPT_PAUSE).await;
             }
         }
