@@ -79,9 +79,9 @@ settings! {
             integer(0..=1024).optional().if_absent("not announced").live(),
         /// The policy for a second process that connects under an agent's name.
         ///
-        /// With `newest`, both processes stay connected and the newer one gets the traffic. With `refuse`, the second
-        /// is refused until the first has disconnected, which takes `idle_timeout` if it was killed. Duplicates that
-        /// last longer than that appear in the log, the metrics and `mesh status`.
+        /// With `newest`, both stay connected. Each proxy prefers the one that connected to it last, so both can get
+        /// traffic. With `refuse`, the second is refused until the first has disconnected, which takes `idle_timeout`
+        /// if it was killed. Duplicates that last longer than that appear in the log, the metrics and `mesh status`.
         duplicate_names: DuplicateNames = DuplicateNames::Newest =>
             word([("newest", DuplicateNames::Newest), ("refuse", DuplicateNames::Refuse)]).live(),
         /// The agents that should be connected, from a file with one name per line.
