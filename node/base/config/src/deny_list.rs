@@ -126,6 +126,8 @@ pub struct DenyList {
     pub signed_records: Vec<Vec<u8>>,
     /// The entries of the cluster's list. Only a running node has them.
     pub shared: Option<Arc<SharedDenials>>,
+    /// In the list of a tunnel, the list in force at its proxy. It applies too, and all tunnels share one copy.
+    pub base: Option<Arc<Self>>,
 }
 
 /// The entries of the [cluster's list](mesh_proto::denials).
@@ -170,6 +172,12 @@ impl DenyList {
 
     /// Returns the sets of entries, without those that do not count against `who`.
     fn sets_for(&self, who: Option<&Identity>) -> impl Iterator<Item = &BTreeSet<DenyEntry>> {
+        std::iter::successors(Some(self), |list| list.base.as_deref())
+            .flat_map(move |list| list.own_sets_for(who))
+    }
+
+    /// Like [`Self::sets_for`], without those of [`Self::base`].
+    fn own_sets_for(&self, who: Option<&Identity>) -> impl Iterator<Item = &BTreeSet<DenyEntry>> {
         let shared = self.shared.as_deref();
         let unsigned =
             shared.filter(|list| !who.is_some_and(|who| is_proxy_of(who, &list.cluster)));

@@ -62,8 +62,11 @@ impl TunnelDenials {
     }
 
     /// Sets the proxy's own list in force, and the authority of the other cluster.
-    pub fn configure(&self, own: &DenyList, authority: ForeignAuthority) {
-        let local = DenyList::from_entries(own.all().into_iter().cloned().collect());
+    pub fn configure(&self, own: &Arc<DenyList>, authority: ForeignAuthority) {
+        let local = DenyList {
+            base: Some(own.clone()),
+            ..DenyList::default()
+        };
         let authorities = Authorities::Foreign(Some(authority));
         let enforce = |list| self.configs.set_deny_list(&list);
         self.denials
@@ -196,5 +199,44 @@ impl PoolHandle {
         let pool = &self.0.state;
         let connections = &self.0.connections;
         (pool.counts(), pool.last_failure(), connections.down_since())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+    use std::path::Path;
+
+    use certs::{Authority, Kind, Validity};
+    use mesh_config::{DenyEntry, SharedDenials};
+
+    use super::*;
+
+    #[test]
+    fn a_tunnel_enforces_the_list_of_its_proxy_without_a_copy() {
+        let other: Cluster = "b.example.com".parse().unwrap();
+        let authority = Authority::create(other.clone(), &Validity::days(1).unwrap()).unwrap();
+        let pem = authority.ca_pem().as_bytes();
+        let foreign = ForeignAuthority::from_pem(&other, Path::new("ca.pem"), pem).unwrap();
+        let proxy = |name: &str| authority.identity(Kind::Proxy, &name.parse().unwrap());
+        let own = Arc::new(DenyList {
+            shared: Some(Arc::new(SharedDenials {
+                cluster: "a.example.com".parse().unwrap(),
+                signed: BTreeSet::new(),
+                unsigned: BTreeSet::from([DenyEntry::Identity(proxy("b1"))]),
+            })),
+            ..DenyList::of(DenyEntry::Identity(proxy("b2")))
+        });
+
+        let tunnel = TunnelDenials::new(other);
+        tunnel.configure(&own, foreign);
+        let mut list = Arc::new(DenyList::default());
+        tunnel.denials.reload(None, None, |new| list = new);
+
+        assert!(list.entries.is_empty());
+        assert!(Arc::ptr_eq(list.base.as_ref().unwrap(), &own));
+        assert!(list.has_identity(&proxy("b1")));
+        assert!(list.has_identity(&proxy("b2")));
+        assert!(!list.has_identity(&proxy("b3")));
     }
 }
