@@ -152,21 +152,14 @@ impl TargetConnector {
     }
 
     /// Like [`Self::connect`], for a dial that carries no bytes.
-    pub(crate) async fn probe(
+    pub(crate) fn probe(
         &self,
         target: &Target,
         started: Instant,
         deadline: Duration,
         dialled: &mut Option<DialledAddress>,
-    ) -> Result<Box<dyn Socket>, Refused> {
-        let settings = DialSettings::of_dial(self, IpProtocol::Tcp, target)?;
-        let until = started + deadline;
-        let targets = settings.targets(self);
-        *dialled = configured_address(&targets, IpProtocol::Tcp, target);
-        timeout_at(until, targets.probe(target, until))
-            .await
-            .map_err(|_| timed_out(target, deadline))?
-            .map_err(Refused::from)
+    ) -> impl Future<Output = Result<Box<dyn Socket>, Refused>> {
+        self.connect_with(target, started, deadline, dialled, open_probe)
     }
 
     /// Like [`Self::connect`], for UDP.
@@ -243,6 +236,14 @@ async fn open_directly(
     until: Instant,
 ) -> Result<Box<dyn Socket>, Refused> {
     Ok(targets.connect(target, until).await?)
+}
+
+async fn open_probe(
+    targets: &Targets<'_>,
+    target: &Target,
+    until: Instant,
+) -> Result<Box<dyn Socket>, Refused> {
+    Ok(targets.probe(target, until).await?)
 }
 
 /// Returns the address that `targets` will dial for `target`, unless that is an unknown service.
