@@ -50,6 +50,15 @@ pub(crate) struct AliasedService {
     pub(crate) alias: DialTarget,
 }
 
+impl AliasedService {
+    /// Whether the alias has the form `NAME-PORT`, which the agent refuses if a grant covers it only by a pattern.
+    ///
+    /// One of the two names is always the other one with a port, so the longer one has the port.
+    pub(crate) fn alias_has_port(&self) -> bool {
+        self.alias.to_string().len() > self.name.to_string().len()
+    }
+}
+
 /// One connection of an agent.
 ///
 /// An agent can have several connections to one proxy: for example while it replaces one, or while an old and a new

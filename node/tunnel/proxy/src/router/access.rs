@@ -339,7 +339,7 @@ impl AccessControl {
             && let Some(services) = self.directory.connections.aliased_services(agent)
             && let target = request.dial_target()
             && let Some(service) = services.iter().find(|service| service.alias == target)
-            && target.to_string().len() > service.name.to_string().len()
+            && service.alias_has_port()
         {
             let name = &service.name;
             let why = format!(

@@ -19,8 +19,17 @@ const ITEMS_PER_TURN: usize = 16;
 /// Joins the patterns of a row's agent or target that must all match.
 const BOTH: &str = " & ";
 
-/// For each alias, the agents that have it, and the main name there. Both names are written as targets.
-type Aliases = BTreeMap<String, BTreeSet<(NodeName, String)>>;
+/// The offers of each alias. The alias is written as a target.
+type Aliases = BTreeMap<String, BTreeSet<AliasOffer>>;
+
+/// An agent that has an alias.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct AliasOffer {
+    agent: NodeName,
+    /// The main name at that agent, written as a target.
+    name: String,
+    alias_has_port: bool,
+}
 
 /// The agents of the rows that have one target.
 #[derive(Default)]
@@ -43,9 +52,10 @@ impl Listing<'_> {
                 yield_now().await;
             }
             for (alias, offers) in covered_aliases(&aliases, target) {
-                for (agent, name) in offers {
+                for offer in offers {
+                    let AliasOffer { agent, name, .. } = offer;
                     // The agent refuses `NAME-PORT` to a client whose grant only has a pattern for it.
-                    let is_refused = target.contains('*') && alias.len() > name.len();
+                    let is_refused = target.contains('*') && offer.alias_has_port;
                     if is_refused || covers(target, name) || !self.has_agent(agents, agent) {
                         continue;
                     }
@@ -86,7 +96,11 @@ impl Listing<'_> {
             for agent in turn {
                 for service in connections.aliased_services(agent).into_iter().flatten() {
                     let offers = aliases.entry(service.alias.to_string()).or_default();
-                    offers.insert((agent.clone(), service.name.to_string()));
+                    offers.insert(AliasOffer {
+                        agent: agent.clone(),
+                        name: service.name.to_string(),
+                        alias_has_port: service.alias_has_port(),
+                    });
                 }
             }
             yield_now().await;
@@ -113,7 +127,7 @@ impl Listing<'_> {
 fn covered_aliases<'a>(
     aliases: &'a Aliases,
     target: &'a str,
-) -> impl Iterator<Item = (&'a String, &'a BTreeSet<(NodeName, String)>)> {
+) -> impl Iterator<Item = (&'a String, &'a BTreeSet<AliasOffer>)> {
     let prefix = target.split('*').next().unwrap_or_default();
     aliases
         .range::<str, _>((Bound::Included(prefix), Bound::Unbounded))
