@@ -51,12 +51,13 @@ pages! {
 
 #[test]
 fn every_guide_has_a_test() -> Result {
-    // These hosts have no PowerShell and no cluster. `tests/windows/runner.ps1` and `tests/kubernetes` test these pages.
-    const ELSEWHERE: [&str; 2] = ["docs/guides/windows.md", KUBERNETES];
+    // These hosts have no PowerShell and no cluster. `tests/kubernetes` follows its page. No test follows the page for
+    // Windows: `tests/windows` tests the same features with commands of its own.
+    const EXEMPT: [&str; 2] = ["docs/guides/windows.md", KUBERNETES];
     for dir in GUIDE_DIRS {
         for entry in fs::read_dir(Path::new(ROOT).join(dir))? {
             let page = format!("{dir}/{}", entry?.file_name().to_string_lossy());
-            let is_tested = PAGES.contains(&page.as_str()) || ELSEWHERE.contains(&page.as_str());
+            let is_tested = PAGES.contains(&page.as_str()) || EXEMPT.contains(&page.as_str());
             ensure!(is_tested, "add {page} to `pages!`");
         }
     }
