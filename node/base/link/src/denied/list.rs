@@ -445,7 +445,7 @@ impl State {
                 !self.is_shared(entry)
             }
         };
-        let entries = self.local.entries.iter().chain(&self.inherited);
+        let entries = self.local.entries.union(&self.inherited);
         entries.filter(is_local).collect()
     }
 
