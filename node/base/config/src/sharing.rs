@@ -235,45 +235,6 @@ pub(super) fn read_saved(file: &Path) -> Option<SavedSnapshot> {
     SavedSnapshot::from_json(&input::read_bounded(file, SNAPSHOT_BYTES_MAX as u64).ok()?).ok()
 }
 
-/// Reports an error if a follower becomes the source with other `files` than its copy. It continues the history of that
-/// copy, so the followers would take older files for the latest edit. A source saves no copy, so later edits pass.
-fn check_promotion(
-    check: &mut Checker<'_>,
-    proxy: &ProxyConfig,
-    files: &SharedFiles,
-    named: &NamedFiles,
-) {
-    let state_dir = proxy.state_dir.as_deref();
-    let Some(copy) = state_dir.and_then(|dir| read_saved(&SavedSnapshot::path(dir))?.copy) else {
-        return;
-    };
-    let client_cas: BTreeSet<String> = named
-        .paths
-        .iter()
-        .filter(|(key, _)| key.ends_with(".client_ca"))
-        .filter_map(|(_, path)| files.name_at_source(path))
-        .collect();
-    let is_same = |name: &String| {
-        let Some((own, copied)) = files.texts.get(name).zip(copy.texts.get(name)) else {
-            return false;
-        };
-        // Another program may renew the certificates and keys of sites on this host.
-        let is_renewable = copied.starts_with("-----BEGIN ") && !client_cas.contains(name);
-        own == copied
-            || is_renewable
-            || (copy.configs.contains(name) && has_same_tables(own, copied))
-    };
-    let mut names = copy.configs.iter().chain(files.texts.keys());
-    if let Some(name) = names.find(|name| !is_same(name)) {
-        let what = format!(
-            "differs in {name} from the copy that this proxy has as a follower, so removed access could return"
-        );
-        let remedy =
-            "extract the copy into that directory, and edit it once this proxy is the source";
-        check.error(SERVE_KEY, what, remedy);
-    }
-}
-
 /// Compares two config files without `[proxy]`, whose keys a new source may need to make stricter.
 fn has_same_tables(first: &str, second: &str) -> bool {
     let parse = |text: &str| {
@@ -300,11 +261,7 @@ impl Sharing {
                 read_needs_grant: proxy.read_needs_grant,
                 ..SharedFiles::default()
             };
-            let sharing = Self::collect(check, files, configs, &named, proxy.share_acme_keys);
-            if let Some(files) = &sharing.files {
-                check_promotion(check, proxy, files, &named);
-            }
-            return sharing;
+            return Self::collect(check, files, configs, &named, proxy.share_acme_keys);
         }
         if proxy.follow.as_ref() == Some(&proxy.common.name) {
             check.error(
@@ -424,6 +381,30 @@ impl Sharing {
 }
 
 impl ProxySpec {
+    /// Whether the files of a source give the access of `copy`, which this proxy had as a follower.
+    pub fn continues_copy(&self, copy: &SharedFiles) -> bool {
+        let Some(files) = &self.sharing.files else {
+            return false;
+        };
+        let auth_names: BTreeSet<String> = self
+            .auth_files()
+            .iter()
+            .filter_map(|file| files.name_at_source(file.path()))
+            .collect();
+        let is_same = |name: &String| {
+            let Some((own, copied)) = files.texts.get(name).zip(copy.texts.get(name)) else {
+                return false;
+            };
+            // Another program may renew the certificates and keys of sites on this host.
+            let is_renewable = copied.starts_with("-----BEGIN ") && !auth_names.contains(name);
+            own == copied
+                || is_renewable
+                || (copy.configs.contains(name) && has_same_tables(own, copied))
+        };
+        (files.dial_needs_grant || !copy.dial_needs_grant)
+            && copy.configs.iter().chain(files.texts.keys()).all(is_same)
+    }
+
     /// Returns the settings of a follower with another copy. It reads no file. `now` is in Unix seconds.
     pub fn with_copy(&self, copy: &Arc<SharedFiles>, now: i64) -> Result<Self, ConfigErrors> {
         let Some(own) = &self.sharing.own else {

@@ -118,7 +118,7 @@ pub struct SavedSnapshot {
     pub applied: Lineage,
     /// At a source, the proxies for which it waits when it starts.
     pub followers: Vec<NodeName>,
-    /// At a source, the followers with changes that it lacks.
+    /// At a source, the followers with changes that it lacks, and the former source if it lacks those of its copy.
     pub ahead: BTreeMap<NodeName, Lineage>,
 }
 

@@ -7,7 +7,7 @@ use mesh_config::snapshot::SavedSnapshot;
 use mesh_harness::Result;
 use mesh_harness::sim::{Service, run};
 
-use super::hosts::{Hosts, SOURCE, WEB, tokens};
+use super::hosts::{Hosts, SOURCE, WEB, obstruct, tokens};
 use crate::mesh::support::SECOND;
 
 /// Removes bob and denies alice, stops the source, and restores its earlier files.
@@ -190,18 +190,20 @@ fn a_new_source_publishes_no_older_files() -> Result {
     run("a_new_source_publishes_no_older_files", async |world| {
         let mut hosts = Hosts::start(world, 3).await?;
 
+        // The follower cannot save the removal, so only the copy in its memory has it.
         let saved = hosts.saved(1)?;
         write_copy(&hosts, 1, &saved)?;
+        obstruct(&saved)?;
         hosts
             .change(0, "shared/web.tokens", &tokens(&["ann"]))
             .await?;
         hosts.stop(0).await?;
-        ensure!(hosts.reconfigure(1, SOURCE).await.is_err());
-        assert_eq!(hosts.admitted(1).await?, "ann alice");
-
-        // A proxy that has stopped following has no copy with which to compare them.
-        hosts.reconfigure(1, "dial_needs_grant = true").await?;
         hosts.reconfigure(1, SOURCE).await?;
+        assert_eq!(hosts.admitted(1).await?, "");
+
+        // It can go on without a follower, but replaces no copy that the operator has not seen.
+        hosts.keep(1, &hosts.shared(1)?.digest)?;
+        assert_eq!(hosts.shared(1)?.closed, None);
         hosts.reconfigure(2, "follow = 'proxy-2'").await?;
         assert_eq!(
             [hosts.admitted(1).await?, hosts.admitted(2).await?],

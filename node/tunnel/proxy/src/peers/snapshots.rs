@@ -59,6 +59,14 @@ fn recency(reports: &Reports, peer: &NodeName) -> Option<(u64, bool)> {
         .map(|report| (report.lineage.number(), report.is_current))
 }
 
+/// Returns the follower with the most recent copy among those that are ahead. A former source has no copy.
+fn newest_ahead<'a>(saved: &'a SavedSnapshot, reports: &Reports) -> Option<&'a NodeName> {
+    let ahead = saved.ahead.keys();
+    ahead
+        .filter(|peer| saved.followers.contains(peer))
+        .max_by_key(|peer| recency(reports, peer))
+}
+
 /// The shared config at this proxy, which may be a source, a follower or neither, and may change its role in a reload.
 ///
 /// Call [`open_saved`] and [`Self::new`] at the start, and then spawn [`Self::run`] and [`Self::store`].
@@ -244,7 +252,10 @@ impl Snapshots {
         // proxy with such files is a source, and offers them.
         let (source, closure) = match (&config.follow, &config.sharing.files) {
             (Some(source), _) => (Some(source), self.refresh_follower(state, source)),
-            (None, Some(files)) => (Some(&self.settings.name), self.refresh_source(state, files)),
+            (None, Some(files)) => (
+                Some(&self.settings.name),
+                self.refresh_source(state, &config, files),
+            ),
             (None, None) => {
                 state.end_following();
                 // Drop the copy, which would be outdated when this proxy follows again.

@@ -15,7 +15,7 @@ use mesh_link::observe::problems::listed;
 use mesh_proto::name::NodeName;
 use mesh_proto::wire::MemberState;
 
-use super::{Reports, Snapshots, State, recency};
+use super::{Reports, Snapshots, State, newest_ahead};
 use crate::context::lifecycle::Closure;
 use crate::directory::members::SharedMembership;
 use crate::peers::comparison::TOLERANCE;
@@ -189,12 +189,9 @@ fn rejected(state: &State, source: &NodeName) -> Option<Finding> {
 /// Reports that this source lacks changes that followers have, and names the follower with the newest copy.
 /// `saved.ahead` lists those followers.
 fn source_is_behind(saved: &SavedSnapshot, reports: &Reports) -> Option<Finding> {
-    let newest = saved
-        .ahead
-        .keys()
-        .max_by_key(|peer| recency(reports, peer))?;
     let peers: Vec<_> = saved.ahead.keys().collect();
     let peers = listed(&peers)?;
+    let newest = newest_ahead(saved, reports).map_or("FOLLOWER", NodeName::as_str);
     Some((
         format!(
             "this source lacks changes that have reached {peers}, as after a restore from a backup, so it admits no one"

@@ -16,7 +16,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use mesh_api::admin_api::{Follower, FollowerState};
-use mesh_config::snapshot::{Lineage, SavedSnapshot, SharedFiles};
+use mesh_config::ProxySpec;
+use mesh_config::snapshot::{SavedSnapshot, SharedFiles};
 use mesh_proto::name::NodeName;
 use mesh_proto::wire::MEMBERS_MAX;
 
@@ -50,11 +51,12 @@ impl Snapshots {
     pub(super) fn refresh_source(
         &self,
         state: &mut State,
+        config: &ProxySpec,
         files: &Arc<SharedFiles>,
     ) -> Option<Closure> {
         let before = state.saved.clone();
         if state.saved.source.as_ref() != Some(&self.settings.name) {
-            self.become_source(state, files);
+            self.become_source(state, config);
         }
 
         state.end_following();
@@ -131,26 +133,26 @@ impl Snapshots {
 
     /// Makes this proxy the source of the saved snapshot. A former follower continues the lineage of its copy.
     ///
-    /// The load has compared `files` with that copy. Without a copy, or with a weaker default, they begin a new lineage,
-    /// so that each follower is ahead until the operator decides.
-    fn become_source(&self, state: &mut State, files: &SharedFiles) {
+    /// Other files than the copy begin a new lineage, because they may be older. The former source then counts as
+    /// ahead, so that this one is closed even before a proxy follows it.
+    fn become_source(&self, state: &mut State, config: &ProxySpec) {
         let former = std::mem::take(&mut state.saved);
-        let continues_copy = former
-            .copy
-            .is_some_and(|copy| files.dial_needs_grant || !copy.dial_needs_grant);
         state.run = None;
         state.saved = SavedSnapshot {
             source: Some(self.settings.name.clone()),
-            // The lineage of the files in force, which is older than `former.lineage` after a rejected snapshot.
-            lineage: if continues_copy {
-                former.applied
-            } else {
-                Lineage::default()
-            },
             deny: former.deny,
             is_current: true,
             ..SavedSnapshot::default()
         };
+        let Some((source, copy)) = former.source.zip(former.copy) else {
+            return;
+        };
+        if config.continues_copy(&copy) {
+            // The lineage of the files in force, which is older than `former.lineage` after a rejected snapshot.
+            state.saved.lineage = former.applied;
+        } else {
+            state.saved.ahead.insert(source, former.lineage);
+        }
     }
 
     /// Updates from the peers' `reports` which of them follow this source, and which of those are ahead. `own_digest`

@@ -153,10 +153,8 @@ impl Snapshots {
         })?;
 
         let reports = self.reports();
-        let ahead = self.state.lock().saved.ahead.clone();
-        if let Some(newest) = ahead
-            .keys()
-            .max_by_key(|follower| recency(&reports, follower))
+        let newest = super::newest_ahead(&self.state.lock().saved, &reports).cloned();
+        if let Some(newest) = &newest
             && recency(&reports, newest) > recency(&reports, &link.name)
         {
             return Err(format!(
