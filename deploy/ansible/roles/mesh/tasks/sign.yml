@@ -10,7 +10,7 @@
         program: "{{ mesh_command }}"
         argv: [deny, --list, --dir, "{{ mesh_ca_dir }}", --proxy, "{{ mesh_address }}"]
       register: mesh_listed
-      failed_when: mesh_listed.stdout is undefined and mesh_must_sign
+      failed_when: mesh_listed.stdout is undefined and mesh_must_sign and 'runs version 0.6.0' not in mesh_listed.msg
 
     - name: Sign the missing entries
       mesh_ca:
