@@ -15,13 +15,18 @@
         # A new host has no package lists yet.
         update_cache: "{{ not mesh_nginx_module.stat.exists }}"
 
+    # The inventory cannot restore it. The option `backup` fails on file systems that reject chattr, such as an overlay.
+    - name: Keep the config from before the first run
+      ansible.builtin.command:
+        cmd: cp -p /etc/nginx/nginx.conf /etc/nginx/nginx.conf.orig
+        creates: /etc/nginx/nginx.conf.orig
+        removes: /etc/nginx/nginx.conf
+
     - name: Check and write the config of nginx
       ansible.builtin.template:
         src: nginx.conf.j2
         dest: /etc/nginx/nginx.conf
         mode: "0644"
-        # The first run replaces a config that the inventory cannot restore.
-        backup: true
         validate: nginx -t -c %s
       register: mesh_nginx_config
 
