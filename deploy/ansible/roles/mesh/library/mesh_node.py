@@ -328,6 +328,7 @@ def converge(node: Node) -> dict[str, Any]:
     unit = node.unit_properties()
     status = node.query("status", "--admin", f"unix:/run/mesh/{node.name}/admin.sock")
     replaces_binary = PROGRAM.exists() and not is_same(PROGRAM, node.binary)
+    runs_binary = is_same(Path("/proc", unit.get("MainPID", "0"), "exe"), node.binary)
     digests = [certificate["sha256"] for certificate in certificates]
     # The order matters, because the second round of a rotation changes only which authority comes first, and thus issues.
     # An intermediate appears twice, because it is also in the node's chain.
@@ -340,7 +341,7 @@ def converge(node: Node) -> dict[str, Any]:
         changes.append("issues an identity")
     if not status or unit.get("UnitFileState") != "enabled":
         changes.append("starts the node")
-    elif replaces_binary or not is_same(Path("/proc", unit["MainPID"], "exe"), node.binary):
+    elif replaces_binary or not runs_binary:
         changes.append("restarts the node with another binary")
     elif unit["StatusText"] != "ready":
         changes.append("waits until the node is connected")
@@ -357,6 +358,7 @@ def converge(node: Node) -> dict[str, Any]:
         "diff": {"prepared": lines(changes)},
         "is_running": bool(status),
         "replaces_binary": replaces_binary,
+        "drops_deny_list": not runs_binary and node.run("certs", "deny", "--list", "--help")[0] != 0,
         "needs_identity": needs_identity,
         "only_renews": changes == ["issues an identity"],
         "certificates": digests,

@@ -6,6 +6,18 @@
     mesh_installed_certificates: "{{ mesh_plan.certificates }}"
   when: mesh_plan.needs_identity
 
+- name: Keep the denials for 0.6.0
+  mesh_revoke:
+    directory: "{{ mesh_node_dir }}"
+    state_dir: "{{ mesh_node_state_dir }}"
+    entries: "{{ mesh_listed_elsewhere if mesh_role == 'proxy' else [] }}"
+  vars:
+    # The copy of a stopped proxy may be old. Another host may contribute only entries that cannot cover a proxy.
+    mesh_listed_elsewhere: >-
+      {{ mesh_proxy_hosts | map('extract', hostvars) | map(attribute='mesh_kept.listed', default=[]) | flatten
+       | select('match', '(user:|agent:|enrolled-by )[ -~]+$') | list }}
+  when: mesh_plan.drops_deny_list
+
 - name: Apply the change, or undo it
   mesh_node:
     name: "{{ mesh_node }}"

@@ -61,6 +61,14 @@
   check_mode: true
   register: mesh_plan
 
+- name: Check that a rollback to 0.6.0 can keep the denials
+  mesh_revoke:
+    directory: "{{ mesh_node_dir }}"
+    state_dir: "{{ mesh_node_state_dir }}"
+  check_mode: true
+  register: mesh_kept
+  when: mesh_plan.drops_deny_list
+
 - name: Note that the node runs
   ansible.builtin.set_fact:
     mesh_is_running: true

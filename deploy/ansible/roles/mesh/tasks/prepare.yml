@@ -33,7 +33,7 @@
 # First, so that no other failure delays a revocation.
 - name: Revoke
   mesh_revoke:
-    name: "{{ mesh_node }}"
+    directory: "{{ mesh_node_dir }}"
     entries: "{{ mesh_own_revoked }}"
   register: mesh_revocation
   when: mesh_is_node
@@ -87,7 +87,7 @@
 
     - name: Revoke on the new host
       mesh_revoke:
-        name: "{{ mesh_node }}"
+        directory: "{{ mesh_node_dir }}"
         entries: "{{ mesh_own_revoked }}"
       when: mesh_is_node
 

@@ -72,6 +72,23 @@
       changed_when: false
       failed_when: false
 
+    - name: Keep the denials for 0.6.0
+      when: mesh_signer_process.rc != 0
+      block:
+        - name: Check whether the binary reads the cluster's deny list
+          ansible.builtin.command: mesh certs deny --list --help
+          register: mesh_list_help
+          check_mode: false
+          changed_when: false
+          failed_when: false
+
+        - name: Append the list to the signer's file
+          mesh_revoke:
+            directory: "{{ mesh_signer_dir }}"
+            user: mesh-signer
+            state_dir: "{{ mesh_signer_dir }}"
+          when: mesh_list_help.rc != 0
+
     - name: Start the signer
       ansible.builtin.systemd:
         name: mesh-signer

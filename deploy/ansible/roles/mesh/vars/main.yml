@@ -3,6 +3,8 @@ mesh_role: "{{ 'proxy' if 'mesh_proxies' in group_names else 'agent' }}"
 mesh_is_removed: "{{ 'mesh_removed_proxies' in group_names or 'mesh_removed_agents' in group_names }}"
 mesh_is_node: "{{ ('mesh_proxies' in group_names or 'mesh_agents' in group_names) and not mesh_is_removed }}"
 mesh_socket: /run/mesh/{{ mesh_node }}/admin.sock
+mesh_node_dir: /var/lib/mesh/{{ mesh_node }}
+mesh_node_state_dir: "{{ ['/etc/mesh', mesh_settings[mesh_role].state_dir | default(mesh_node_dir)] | path_join }}"
 mesh_signer_dir: /var/lib/mesh-signer
 
 mesh_ca_path: "{{ [playbook_dir, mesh_ca_dir] | path_join }}"
