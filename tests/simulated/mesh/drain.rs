@@ -2,9 +2,13 @@
 
 mod only_node;
 
+use std::net::SocketAddr;
+
 use anyhow::ensure;
+use certs::Kind;
 use mesh_harness::Result;
-use mesh_harness::sim::{Fleet, Service, echoes, run};
+use mesh_harness::sim::{Fleet, Service, echoes, run, settings};
+use node::net::Network as _;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use crate::mesh::support::{MS, SECOND, agent_at, is_meshed, mesh, reaches};
@@ -83,6 +87,54 @@ fn drain_without_streams_ends_early() -> Result {
         for proxy in &proxies[1..] {
             reaches(world, *proxy, agent, &echo).await?;
         }
+        Ok(())
+    })
+}
+
+/// A balancer without health checks sends clients until the end of the notice, and cannot move those that have connected.
+#[test]
+fn a_client_that_connects_at_the_end_of_the_notice_is_served() -> Result {
+    let name = "a_client_that_connects_at_the_end_of_the_notice_is_served";
+    let config = "role = 'proxy'
+        [[ingress]]\nopen = true\nallow_from = ['10.0.0.0/8']\nkind = 'sites'\nlisten = '0.0.0.0:80'
+        [[site]]\nname = 'web'\nagent = 'a-1'\ntarget = '127.0.0.1:80'";
+    run(name, async |world| {
+        let settings = settings(world, Kind::Proxy, config)?;
+        let proxies = world
+            .start_proxies_with(2, &mut |_, plan| {
+                plan.load(&settings);
+                plan.config.drain_notice = 5 * SECOND;
+                Ok(())
+            })
+            .await?;
+        let rules = ["127.0.0.1:80".into()];
+        let agent = world
+            .start_agents_with(1, &mut |_, plan| plan.allow(&rules))
+            .await?[0];
+        world.serve_loopback(agent, 80, Service::HttpEcho)?;
+        world
+            .until("the fleet is connected", |w| {
+                is_meshed(w, &proxies) && w.connections(agent) > 0
+            })
+            .await?;
+        world.run_for(3 * SECOND).await;
+        let host = world.net().add_host("client");
+        let network = world.net().network(host);
+        let address = SocketAddr::new(world.quic_addr(proxies[0]).ip(), 80);
+
+        let mut drain = tokio::task::JoinSet::new();
+        drain.spawn(world.leave(proxies[0])?);
+        world.run_for(4800 * MS).await;
+        let mut client = network.connect(address).await?;
+        world.run_for(400 * MS).await;
+        ensure!(network.connect(address).await.is_err(), "it still listens");
+        let request = b"GET / HTTP/1.1\r\nHost: web\r\n\r\n";
+        client.write_all(request).await?;
+        let mut response = String::new();
+        client.read_to_string(&mut response).await?;
+        ensure!(response.starts_with("HTTP/1.1 200 "), "{response:?}");
+        drop(client);
+        ensure!(drain.join_next().await.transpose()? == Some(0));
         Ok(())
     })
 }

@@ -284,7 +284,10 @@ async fn serve<S: ServeConnection>(
     background.spawn(server.clone().background());
     let mut reloads = ingress.settings.changes();
     let mut accept_failures = Throttle::every(ACCEPT_WARNING_INTERVAL);
-    let leaving = ingress.leaving();
+    let lifecycle = &ingress.context.lifecycle;
+    let leaving = lifecycle
+        .close_listeners
+        .run_until_cancelled(ingress.leaving());
     tokio::pin!(leaving);
     loop {
         // A task that ends restarts the accept only if that has to look for room again, because it allocates.
@@ -296,7 +299,7 @@ async fn serve<S: ServeConnection>(
         };
         let accepted = tokio::select! {
             biased;
-            () = &mut leaving => break,
+            _ = &mut leaving => break,
             () = cut.cancelled() => break,
             () = reaping => continue,
             () = reloads.changed() => continue,
@@ -309,6 +312,7 @@ async fn serve<S: ServeConnection>(
         };
         match accepted {
             (offset, Ok(socket)) => {
+                lifecycle.record_accept();
                 let local = ingress.local_address(&*socket, offset);
                 let permit = ingress.count_connection(local, &connections);
                 let (ingress, server) = (ingress.clone(), server.for_port(offset));
@@ -329,7 +333,7 @@ async fn serve<S: ServeConnection>(
                     tracing::warn!(target: log_target::INGRESS, listen = %ingress.name, %error, "cannot accept a connection of a user; is the limit of open files (ulimit -n) reached?");
                 }
                 tokio::select! {
-                    () = &mut leaving => break,
+                    _ = &mut leaving => break,
                     () = tokio::time::sleep(ACCEPT_PAUSE) => {}
                 }
             }

@@ -176,6 +176,10 @@ impl ProxyNode {
         self.env
             .node_metrics
             .set_draining(self.env.clock.unix_seconds() + remaining.as_secs());
+        // The only proxy has already waited for its clients, and further ones wait for its next process.
+        if stop == Stop::HandOver {
+            self.lifecycle.stop_accepting(until).await;
+        }
         self.lifecycle.begin_drain(until, stop);
         self.membership.drain();
         // From here on, reloads start no ingress.

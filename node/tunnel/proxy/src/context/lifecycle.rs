@@ -21,6 +21,9 @@ use tokio_util::sync::CancellationToken;
 /// The interval at which a drain looks at an HTTP/1 response that began before it.
 const RESPONSE_POLL: Duration = Duration::from_millis(100);
 
+/// The time that the last client of a notice has for its handshake and its first request.
+const FIRST_REQUEST_GRACE: Duration = Duration::from_secs(1);
+
 /// The phase of the proxy between start and exit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Phase {
@@ -78,6 +81,10 @@ pub struct Lifecycle {
     pub cut: CancellationToken,
     /// Cancelled when UDP flows would delay the next process of the only proxy.
     pub(crate) cut_flows: CancellationToken,
+    /// Cancelled when the ingresses must close their TCP listeners, while the proxy still serves.
+    pub(crate) close_listeners: CancellationToken,
+    /// When an ingress last accepted a connection during a notice.
+    last_accept: Mutex<Option<Instant>>,
     pub gate: Arc<DrainGate>,
     /// Each round of the only proxy's drain closes the connections to targets that are idle, or become so.
     pub drain_rounds: Changes,
@@ -100,6 +107,8 @@ impl Lifecycle {
             started: Instant::now(),
             cut: CancellationToken::new(),
             cut_flows: CancellationToken::new(),
+            close_listeners: CancellationToken::new(),
+            last_accept: Mutex::new(None),
             gate: Arc::default(),
             drain_rounds: Changes::default(),
             drain_begun: Changes::default(),
@@ -223,6 +232,24 @@ impl Lifecycle {
         self.phase
             .send_if_modified(|phase| self.enter(phase, self.phase_before_drain()));
         self.gate.release();
+    }
+
+    pub(crate) fn record_accept(&self) {
+        if self.phase() == Phase::Notice {
+            *self.last_accept.lock() = Some(Instant::now());
+        }
+    }
+
+    /// Closes the TCP listeners of the ingresses, and gives their last clients time for a request, at most up to `until`.
+    ///
+    /// A load balancer without health checks sends clients until a connection is refused, and cannot move those that
+    /// the proxy has accepted.
+    pub(crate) async fn stop_accepting(&self, until: Instant) {
+        self.close_listeners.cancel();
+        let last = *self.last_accept.lock();
+        if let Some(last) = last {
+            tokio::time::sleep_until(until.min(last + FIRST_REQUEST_GRACE)).await;
+        }
     }
 
     pub(crate) fn begin_drain(&self, until: Instant, stop: Stop) {
