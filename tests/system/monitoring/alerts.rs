@@ -31,7 +31,7 @@ fn alerts_fire_when_they_should() -> Result {
         ["check", "config", "prometheus.yml"],
         ["test", "rules", "alerts.test.yml"],
     ] {
-        // It computes silently for half a minute of CPU time, which takes many times as long beside other tests.
+        // It computes silently for half a minute of CPU time.
         programs::must_finish(programs::command("promtool")?.args(args).current_dir(&dir))?;
     }
     let tests = text("deploy/prometheus/alerts.test.yml")?;
