@@ -75,12 +75,7 @@ async fn any_clone_stops_the_node_and_frees_its_port_and_its_registry() -> Resul
 
     config.common.quic.listen = proxy(&node).quic_addr();
     // Closed connections keep the socket for a few round trips, and a shutdown waits only a second for them.
-    let freed = async {
-        while std::net::UdpSocket::bind(config.common.quic.listen).is_err() {
-            tokio::time::sleep(PATIENCE / 1000).await;
-        }
-    };
-    timeout(PATIENCE, freed).await?;
+    until(|| std::net::UdpSocket::bind(config.common.quic.listen).is_ok()).await?;
     let restarted = app::start(config.into(), parts).await?;
     // A clone of the proxy keeps it running.
     let kept = proxy(&restarted).clone();
