@@ -147,6 +147,8 @@ fn only_the_largest_client_loses_downloads() -> Result {
             reaches(world, site.proxies[0], site.agent, &site.echo).await?;
             ensure!(world.metrics(limited)?.get(CUT)? == 3.0);
             if small == 0 {
+                // The echo's stream stays open until its end is acknowledged.
+                world.run_for(SECOND / 10).await;
                 // The requests have ended although their client reads nothing.
                 let open = world.metrics(limited)?.get("mesh_streams_open")?;
                 ensure!(open == BUDGET as f64, "{open} streams are open");
