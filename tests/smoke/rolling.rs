@@ -127,24 +127,30 @@ impl Backend {
         }
         running.join_all().await;
     }
+}
 
-    /// The highest number of agent connections that the proxy reported.
-    async fn highest_session_count(self, tally: Arc<Tally>) -> Result<f64> {
-        let mut highest: f64 = 0.0;
-        while !tally.is_over() {
-            // The proxy does not answer while it is replaced.
-            if let Ok(answer) = http::get(self.admin, "/metrics").await {
-                let metrics = probe::Metrics::parse(&answer.text())?;
-                highest = highest.max(metrics.get("mesh_proxy_agents")?);
-            }
-            tokio::time::sleep(Duration::from_millis(depth(250, 50))).await;
-        }
-        Ok(highest)
+/// Waits until each proxy has at most one connection of each agent, and those of the agents that want every proxy.
+///
+/// A single count may be higher. If a busy host pauses a proxy for a second, its agents look for another path. They may
+/// reach a proxy that they already have, and then close that connection again.
+async fn until_no_agent_has_two_connections(fleet: &Fleet) -> Result {
+    for backend in backends(fleet) {
+        probe::eventually("one connection of each agent", || async {
+            let answer = http::get(backend.admin, "/metrics").await?;
+            let count = probe::Metrics::parse(&answer.text())?.get("mesh_proxy_agents")?;
+            ensure!(
+                (AGENTS as f64 / 2.0..=AGENTS as f64).contains(&count),
+                "a proxy has {count} connections of {AGENTS} agents"
+            );
+            Ok(())
+        })
+        .await?;
     }
+    Ok(())
 }
 
 /// Replaces each of three proxies by one of a new generation, under short requests and long downloads. Like a
-/// balancer that checks `/readyz`, the clients use only ready proxies. No request fails, and no agent has more than one
+/// balancer that checks `/readyz`, the clients use only ready proxies. No request fails, and no agent keeps more than one
 /// connection to a proxy.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rolling_upgrade_loses_nothing() -> Result {
@@ -162,11 +168,9 @@ async fn rolling_upgrade_loses_nothing() -> Result {
     let target = web::start().await?;
     let tally = Arc::new(Tally::default());
     let mut load = JoinSet::new();
-    let mut sessions = JoinSet::new();
     for backend in backends(&fleet) {
         load.spawn(backend.short_requests(target.addr, tally.clone()));
         load.spawn(backend.downloads(target.addr, tally.clone()));
-        sessions.spawn(backend.highest_session_count(tally.clone()));
     }
     let upgrades: usize = depth(1, 2);
     for generation in (2..).take(upgrades) {
@@ -185,6 +189,7 @@ async fn rolling_upgrade_loses_nothing() -> Result {
             ensure!(process.wait()?.code() == Some(0), "{}", process.log());
             fleet.start_proxy(index, generation, drain)?;
             fleet.until_status(index, &|status| status.contains(" is serving"))?;
+            until_no_agent_has_two_connections(&fleet).await?;
         }
     }
     tally.over.store(true, Ordering::Release);
@@ -198,14 +203,6 @@ async fn rolling_upgrade_loses_nothing() -> Result {
         failed.len()
     );
     ensure!(downloads >= 3 * upgrades, "only {downloads} downloads");
-    while let Some(highest) = sessions.join_next().await {
-        let highest = highest??;
-        // Half of the agents are connected to every proxy.
-        ensure!(
-            highest >= AGENTS as f64 / 2.0 && highest <= AGENTS as f64,
-            "a proxy had {highest} connections of {AGENTS} agents"
-        );
-    }
     Ok(())
 }
 
