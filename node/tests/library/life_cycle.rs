@@ -13,7 +13,7 @@ use mesh_tunnel::hooks::Hooks;
 use mesh_tunnel::metrics::{Registry, encode};
 use mesh_tunnel::proto::Reason;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpStream;
+use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::timeout;
 
 use super::support::{Cluster, PATIENCE, agent, dialer, echoes, proxy, start, until};
@@ -74,8 +74,6 @@ async fn any_clone_stops_the_node_and_frees_its_port_and_its_registry() -> Resul
     assert_eq!(error.reason, Reason::Draining);
 
     config.common.quic.listen = proxy(&node).quic_addr();
-    // Closed connections keep the socket for a few round trips, and a shutdown waits only a second for them.
-    until(|| std::net::UdpSocket::bind(config.common.quic.listen).is_ok()).await?;
     let restarted = app::start(config.into(), parts).await?;
     // A clone of the proxy keeps it running.
     let kept = proxy(&restarted).clone();
@@ -84,6 +82,30 @@ async fn any_clone_stops_the_node_and_frees_its_port_and_its_registry() -> Resul
     assert!(echoes(&mut kept.dialer("a1")?.dial("service:echo").await?).await);
     connected.clone().shutdown().await;
     assert_eq!(agent(&connected).status(), ConnectionState::Stopped);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_shutdown_during_a_handshake_frees_the_port() -> Result<()> {
+    let mut cluster = Cluster::new()?;
+    let node = start(cluster.proxy_config("p1")?, &Hooks::default()).await?;
+    let address = proxy(&node).quic_addr();
+    // The agent's packets reach the proxy through this socket, which drops the answers.
+    let relay = UdpSocket::bind("127.0.0.1:0").await?;
+    let proxies = vec![relay.local_addr()?.to_string()];
+    let config = AgentConfig::new(cluster.identity(Kind::Agent, "a1")?, proxies);
+    let _agent = cluster.agent_with(config, &Hooks::default()).await?;
+    let mut packet = vec![0; 1 << 16];
+    loop {
+        let (length, from) = timeout(PATIENCE, relay.recv_from(&mut packet)).await??;
+        if from == address {
+            break;
+        }
+        relay.send_to(&packet[..length], address).await?;
+    }
+
+    node.shutdown().await;
+    std::net::UdpSocket::bind(address)?;
     Ok(())
 }
 

@@ -233,6 +233,11 @@ impl ProxyNode {
             let _ = tokio::time::timeout(CLOSE_GRACE, endpoint.wait_idle()).await;
         }
         tasks.background.shutdown(Duration::ZERO).await;
+        // The program may bind the port again as soon as this returns.
+        let endpoints = std::mem::take(&mut *self.endpoints.lock());
+        for endpoint in endpoints {
+            let _ = tokio::time::timeout(CLOSE_GRACE, endpoint.release()).await;
+        }
         if let Some(resources) = &self.reporter.tunnels {
             resources.close().await;
         }

@@ -72,6 +72,8 @@ impl Buffers {
 /// connections. If quinn-proto panics while it serves a connection or handles a connection's packet, only that
 /// connection ends.
 pub(super) struct Driver {
+    /// Reports space in the kernel's send buffer. It holds the socket, so it must be dropped before `shared`.
+    writable: Pin<Box<dyn UdpPoller>>,
     shared: Arc<EndpointInner>,
     /// Shows whether the endpoint still has handles.
     handles: Weak<EndpointGuard>,
@@ -86,14 +88,13 @@ pub(super) struct Driver {
     turn: Vec<Arc<ConnectionInner>>,
     /// Connections that wait for space in the kernel's send buffer.
     blocked: Vec<Arc<ConnectionInner>>,
-    /// Reports space in the kernel's send buffer.
-    writable: Pin<Box<dyn UdpPoller>>,
 }
 
 impl Driver {
     pub(super) fn new(shared: Arc<EndpointInner>, handles: Weak<EndpointGuard>) -> Self {
         let writable = shared.socket.clone().create_io_poller();
         Self {
+            writable,
             shared,
             handles,
             deadlines: BTreeMap::new(),
@@ -101,7 +102,6 @@ impl Driver {
             timer_delays: TimerDelays::default(),
             turn: Vec::new(),
             blocked: Vec::new(),
-            writable,
         }
     }
 
@@ -413,8 +413,11 @@ impl Future for Driver {
             return Poll::Ready(());
         }
 
-        if driver.handles.strong_count() == 0 && driver.shared.lock().connections.is_empty() {
-            return Poll::Ready(());
+        if driver.handles.strong_count() == 0 {
+            let state = driver.shared.lock();
+            if state.connections.is_empty() || state.releasing.is_some() {
+                return Poll::Ready(());
+            }
         }
         Poll::Pending
     }

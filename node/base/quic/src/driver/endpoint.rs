@@ -20,7 +20,7 @@ use quinn::{
     AsyncUdpSocket, ClientConfig, ConnectError, EndpointConfig, Runtime, ServerConfig, VarInt,
 };
 use quinn_proto::ConnectionHandle;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, oneshot};
 
 use super::MessageSource;
 use super::connection::{Connecting, ConnectionInner};
@@ -40,6 +40,7 @@ const SHORT_QUEUE: usize = 16;
 
 /// State shared by the handles of an endpoint and its task.
 pub(super) struct EndpointInner {
+    /// Declared before `state`, so that it is dropped before [`State::releasing`].
     pub(super) socket: Arc<dyn AsyncUdpSocket>,
     /// Set if `socket` is a WebSocket. It replaces the receiving half of `socket`.
     pub(super) websocket: Option<Arc<dyn MessageSource>>,
@@ -66,6 +67,8 @@ pub(super) struct State {
     pub(super) closed: Option<(VarInt, Bytes)>,
     /// Whether the endpoint's task has ended, so that no connection can work any more.
     has_driver_ended: bool,
+    /// Set by [`Endpoint::release`], which completes when this is dropped.
+    pub(super) releasing: Option<oneshot::Sender<()>>,
 }
 
 /// Connections by their handles, which are small numbers that are reused.
@@ -266,6 +269,7 @@ impl Endpoint {
                 incoming: VecDeque::new(),
                 closed: None,
                 has_driver_ended: false,
+                releasing: None,
             }),
             incoming: Notify::new(),
             idle: Notify::new(),
@@ -385,6 +389,17 @@ impl Endpoint {
             }
             idle.await;
         }
+    }
+
+    /// Drops this handle, and completes when the last one is gone and the socket is closed.
+    ///
+    /// The remaining connections then end without notice. A closed one would otherwise keep the port for three probe
+    /// timeouts, which are three seconds if its handshake was not complete.
+    pub async fn release(self) {
+        let (releasing, released) = oneshot::channel();
+        self.shared().lock().releasing = Some(releasing);
+        drop(self);
+        let _ = released.await;
     }
 }
 
