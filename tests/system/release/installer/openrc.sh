@@ -44,9 +44,11 @@ fi
 agent() {
     cat /run/openrc/options/mesh.a1/child_pid
 }
+# The wizard checks the proxy, which is the only node so far.
+eventually mesh status
 mesh setup agent a1.join --allow 127.0.0.1:22 --dir by-hand
 mesh --config by-hand/a1.toml >by-hand.log 2>&1 &
-eventually mesh status
+eventually mesh status --admin "unix:$PWD/by-hand/state/a1/admin.sock"
 fails 'is in use' mesh setup agent a1.join --allow 127.0.0.1:22
 kill $!
 wait $!

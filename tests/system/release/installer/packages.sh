@@ -9,7 +9,7 @@ userdel mesh
 # Makes this a host of RPM, whose database has the programs that are already here.
 rm /usr/bin/apt-get
 printf '%s\n' 'Name: rpm' 'Version: 1' 'Release: 1' 'Summary: Base' 'License: MIT' \
-    'Provides: /bin/sh, /usr/bin/cmp, /usr/bin/grep, /usr/bin/ln, /usr/bin/xargs' \
+    'Provides: /bin/sh, /usr/bin/cmp, /usr/bin/find, /usr/bin/flock, /usr/bin/grep, /usr/bin/ln, /usr/bin/xargs' \
     'Provides: /usr/bin/systemd-sysusers, system-release' %description %files >base.spec
 rpmbuild -bb --quiet --define '_topdir /tmp/base' base.spec
 rpm --install base/RPMS/*/*.rpm
@@ -34,7 +34,10 @@ rpm --reinstall release/*."$(uname -m)".rpm
 tar -xzf release/*-linux-"$(uname -m)".tar.gz
 cmp mesh-*/mesh /usr/bin/mesh
 fails 'the package mesh is installed' mesh-*/deploy/install mesh-*/mesh
-mesh-upgrade mesh-*/mesh
+# A different binary with the same behaviour. The installed one has its label already.
+cp mesh-*/mesh new
+echo >>new
+mesh-upgrade new
 cmp mesh-*/deploy/selinux/mesh.cil /usr/share/mesh/selinux/mesh.cil
 rpm --erase mesh
 grep -v selinuxenabled /var/log/selinux-calls >calls
