@@ -86,12 +86,6 @@ pub struct InvalidStoreUrl {
 }
 
 impl InvalidStoreUrl {
-    /// Returns each error with its remedy; at least one.
-    #[must_use]
-    pub fn faults(&self) -> &[String] {
-        &self.faults
-    }
-
     pub(crate) fn diagnoses(&self) -> &[Diagnosis] {
         &self.diagnoses
     }

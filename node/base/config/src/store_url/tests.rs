@@ -73,7 +73,7 @@ fn clusters() {
 #[test]
 fn all_errors_are_reported_at_once() {
     let error = "etcd://h:0,ok:1,unix:/x".parse::<StoreUrl>().unwrap_err();
-    assert_eq!(error.faults().len(), 2, "{error}");
+    assert_eq!(error.diagnoses().len(), 2, "{error}");
     let error =
         "etcd://@h:x,h,h/%zz?tls=maybe&nope=1&cert=c&ca=a&ca=b&server_name=1.2&key&password_file=f"
             .parse::<StoreUrl>()
