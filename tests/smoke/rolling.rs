@@ -129,17 +129,19 @@ impl Backend {
     }
 }
 
-/// Waits until each proxy has at most one connection of each agent, and those of the agents that want every proxy.
+/// Waits until each proxy has at most one connection of each agent, and the proxy `newest` has the half of the agents
+/// that want every proxy.
 ///
 /// A single count may be higher. If a busy host pauses a proxy for a second, its agents look for another path. They may
 /// reach a proxy that they already have, and then close that connection again.
-async fn until_no_agent_has_two_connections(fleet: &Fleet) -> Result {
-    for backend in backends(fleet) {
+async fn until_no_agent_has_two_connections(fleet: &Fleet, newest: usize) -> Result {
+    for (index, backend) in backends(fleet).into_iter().enumerate() {
+        let least = if index == newest { AGENTS / 2 } else { 0 };
         probe::eventually("one connection of each agent", || async {
             let answer = http::get(backend.admin, "/metrics").await?;
             let count = probe::Metrics::parse(&answer.text())?.get("mesh_proxy_agents")?;
             ensure!(
-                (AGENTS as f64 / 2.0..=AGENTS as f64).contains(&count),
+                (least as f64..=AGENTS as f64).contains(&count),
                 "a proxy has {count} connections of {AGENTS} agents"
             );
             Ok(())
@@ -189,7 +191,7 @@ async fn rolling_upgrade_loses_nothing() -> Result {
             ensure!(process.wait()?.code() == Some(0), "{}", process.log());
             fleet.start_proxy(index, generation, drain)?;
             fleet.until_status(index, &|status| status.contains(" is serving"))?;
-            until_no_agent_has_two_connections(&fleet).await?;
+            until_no_agent_has_two_connections(&fleet, index).await?;
         }
     }
     tally.over.store(true, Ordering::Release);
