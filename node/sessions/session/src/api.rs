@@ -64,7 +64,7 @@ pub(super) enum ApiFailure {
 
 /// The workload API of one agent.
 ///
-/// Each stream of events opens a new [`KeptConnection`], which the other requests of all clones then share. The previous
+/// Each stream of events opens a new `KeptConnection`, which the other requests of all clones then share. The previous
 /// one serves them until the new one is ready. A request opens a connection of its own if the kept one fails, or if there is
 /// none: outside a session, or with an agent of 0.6.0.
 #[derive(Clone)]
